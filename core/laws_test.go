@@ -35,7 +35,7 @@ var layers = []string{
 	"sim/drill",
 	"sim/check sim/fault",
 	"sim/services",
-	"sim/fit sim/history sim/secrecy sim/voters sim/watcher",
+	"sim/fit sim/history sim/secrecy sim/updates sim/voters sim/watcher",
 	"sim/client sim/mirrors",
 	"sim/world",
 	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
@@ -53,7 +53,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse core/rollout",
 	"core",
 	"core/cluster",
-	"core/candidate core/owndisk core/secrets",
+	"core/candidate core/layers core/owndisk core/secrets",
 	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
 	"core/service",
 	"core/ipam core/records core/reserve",
@@ -98,7 +98,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records", "core/secrets",
-	"core/ipam", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
+	"core/ipam", "core/layers", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }
 

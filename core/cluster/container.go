@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -14,16 +15,16 @@ import (
 )
 
 // Users name a container image, such as nginx:1.29, and the registry may give that name to
-// another image tomorrow. So the name is looked up once, when a VM is created: VM.spec has the
+// another image tomorrow. So the name is looked up only when a VM gets it, or on request: VM.spec has the
 // files that it stood for then, and VM.written_spec has the name.
 
 // keptKernels is how many kernels for container images the cluster keeps.
 const keptKernels = 4
 
 // resolveContainer returns spec with its container reference replaced by the image's files and a
-// kernel. An existing VM keeps its image and kernel. old is nil for a new VM.
-func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *logv1.Response) {
-	c := spec.GetContainer()
+// kernel. An existing VM keeps its kernel. op is nil for a new VM.
+func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*logv1.VMSpec, *logv1.Response) {
+	c, old := spec.GetContainer(), s.VM(op.GetName())
 	if c == nil {
 		return spec, nil
 	}
@@ -33,16 +34,9 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		image = s.Image(reference)
 	}
 	if was := records.WrittenSpec(old).GetContainer(); was != nil {
-		if !slices.Equal(was.Volumes, c.Volumes) {
-			return nil, refuseField("spec.container.volumes", text.UnnamedVolumesChanged)
-		}
-		now := old.GetSpec().GetImage()
-		kernel = []*logv1.GuestKernel{bootspec.KernelOf(now)}
-		root := bootspec.RootOf(now).GetSource().GetDigest()
-		if was.Reference == c.Reference {
-			image = s.Artifact(root)
-		} else if image.GetDigest() != root {
-			return nil, refuseField("spec.container.reference", text.ContainerChanged, was.Reference)
+		kernel = []*logv1.GuestKernel{bootspec.KernelOf(old.Spec.GetImage())}
+		if was.Reference == c.Reference && !op.ResolveImage {
+			image = s.Artifact(layers.ImageOf(old.Spec))
 		}
 	}
 	switch {
@@ -52,11 +46,12 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		return nil, refuseField("spec.container", text.GuestKernelMissing)
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
-	if old != nil { // another name of the same image changes nothing
-		next.GetImage().Program.Image = old.Spec.GetImage().GetProgram().GetImage()
-	}
-	for _, m := range records.ImageMounts(old) {
-		vmspec.AddImageMount(next, m)
+	if old != nil {
+		change := layers.Change{Old: old, History: s.History(old.Name), Meta: s.meta}
+		change.Update(next)
+		if m := change.KeepVolumes(next, vmspec.VolumePaths(image.Container, c.Volumes...), op.DetachPaths, s.Volume); m != nil {
+			return nil, refuseField("spec.container.volumes", text.UnnamedVolumeUnused, m.Volume, m.MountPoint)
+		}
 	}
 	if len(next.GetImage().Program.Argv) == 0 {
 		return nil, refuseField("spec.container.args", text.ContainerHasNoCommand, c.Reference)

@@ -248,7 +248,7 @@ func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
 	image := s.runVM("app", referenceSpec("web")).Spec.GetImage()
 	wantFields(t, image, fields{"Kernel": fileNamed("b"), "Initrd": fileNamed("c"), "Disks.0.Source": fileNamed("1")})
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e")}})
-	s.refuseField(updateCmd("app", referenceSpec("base")), codePrecondition, "spec.container.reference", text.ContainerChanged, "web")
+	s.refuseField(updateCmd("app", referenceSpec("none")), codePrecondition, "spec.container.reference", text.ContainerMissing, "none")
 	wantProto(t, s.accept(updateCmd("app", referenceSpec("web:latest"))).GetVm().Spec.GetImage(), image)
 	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetImage().Kernel, fileNamed("d"))
 }
@@ -346,4 +346,51 @@ func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {
 	}
 	wantProto(t, s.Kernels()[0].CreateTime, s.wallTime())
 	s.refuse(pin("5.4"), codeNotFound, text.GuestKernelNotFound, "5.4")
+}
+
+func TestImageUpdateKeepsLayersUntilTheNextSuccess(t *testing.T) {
+	s := newContainerSite(t)
+	for _, digit := range []string{"2", "3", "4", "5"} {
+		s.addImage(digit, &logv1.ContainerConfig{References: []string{"web:" + digit}, Command: []string{"/web"}})
+	}
+	s.runVM("app", referenceSpec("web"))
+	program := func() *logv1.Program { return s.VM("app").Spec.GetImage().Program }
+	update := func(reference string, works bool, wantKept ...uint64) uint64 {
+		t.Helper()
+		s.accept(updateCmd("app", referenceSpec(reference)))
+		if p := program(); !slices.Equal(p.KeptLayers, wantKept) || p.Layer <= slices.Max(wantKept) || p.Image != reference {
+			t.Fatalf("the program is %v, want the kept layers %d", p, wantKept)
+		}
+		if works {
+			s.reportRunning("app")
+		}
+		return program().Layer
+	}
+	second := update("web:2", true, 0)
+	failed := update("web:3", false, second, 0)
+	fourth := update("web:4", true, second, 0, failed)
+	fifth := update("web:5", false, fourth, second)
+	if s.accept(&logv1.RollbackVMOp{Name: "app"}); program().Layer != fourth {
+		t.Errorf("after a rollback, the program is %v", program())
+	}
+	if s.accept(&logv1.RollbackVMOp{Name: "app", SpecGeneration: 1}); program().Layer <= fifth {
+		t.Errorf("after a rollback to a deleted layer, the program is %v", program())
+	}
+}
+
+func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
+	s := newContainerSite(t)
+	for digit, paths := range map[string][]string{"2": {"/data"}, "3": {"/cache", "/data"}} {
+		s.addImage(digit, &logv1.ContainerConfig{References: []string{"db:" + digit}, Command: []string{"/db"}, Volumes: paths})
+	}
+	data := s.runVM("db", referenceSpec("db:2")).Spec.Volumes[0]
+	both := s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes
+	wantProto(t, both[0], data)
+	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.container.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
+	s.accept(&logv1.RollbackVMOp{Name: "db"})
+	wantProto(t, s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes[1], both[1])
+	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}}).GetVm()
+	if len(vm.Spec.Volumes) != 1 || s.Volume(both[1].Volume).Deleting {
+		t.Errorf("the volumes are %v", vm.Spec.Volumes)
+	}
 }

@@ -2,32 +2,34 @@ package cluster
 
 import (
 	"fmt"
+	"strings"
 
+	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// Each path that a container image declares as VOLUME gets a volume when a VM is created, unless the
+// Each path that a container image declares as VOLUME gets a volume when a VM gets the image, unless the
 // user mounts something there. These volumes are in VM.spec, and not in VM.written_spec.
 
-// addImageVolumes attaches the volumes of its image to a new VM, and returns them. They are not
+// addImageVolumes attaches the missing volumes of its image to a VM, and returns them. They are not
 // stored yet.
 func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
 	if vm.WrittenSpec.GetContainer() == nil {
 		return nil, nil
 	}
-	image := vm.Spec.GetImage()
-	for i, path := range vmspec.VolumePaths(tx.Artifact(bootspec.RootOf(image).Source.Digest).Container, vm.WrittenSpec.GetContainer().Volumes...) {
-		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, vm.Uid, i)
-		if !vmspec.AddImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
+	origin := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
+	uid := strings.TrimSuffix(vm.Uid+"."+origin, "."+vm.Uid) // a new VM has the uid origin
+	for i, path := range vmspec.VolumePaths(tx.Artifact(layers.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetContainer().Volumes...) {
+		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, origin, i)
+		if !layers.AddVolume(vm.Spec, name, path, i) {
 			continue
 		}
 		if tx.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := tx.newVolume(name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(vmspec.DefaultSparseMiB, bootspec.LayerMiB(image))})
+		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: layers.NewVolumeMiB(vm.Spec, vm.Spec.Volumes[len(vm.Spec.Volumes)-1])})
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}
@@ -35,4 +37,13 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		return nil, &logv1.Response{Error: err}
 	}
 	return volumes, nil
+}
+
+// newVolume returns a volume without a host.
+func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
+	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	return &logv1.ClusterVolume{
+		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(), OvercommitMilli: tx.layerOvercommit(),
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
+	}
 }

@@ -227,6 +227,7 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	spec.Labels = old.GetLabels()
 	return &logv1.UpdateVMOp{
 		Name: op.Name, Spec: spec, ValidateOnly: op.ValidateOnly, Restart: op.Restart, Uid: op.Uid, SpecGeneration: op.SpecGeneration,
+		ResolveImage: op.ResolveImage, DetachPaths: op.DetachPaths,
 	}, nil
 }
 

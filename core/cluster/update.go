@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
@@ -44,7 +45,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	spec, resp := tx.resolveContainer(op.Spec, vm)
+	spec, resp := tx.resolveContainer(op.Spec, op)
 	if resp != nil {
 		return resp
 	}
@@ -59,8 +60,12 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	next.WrittenSpec = op.Spec
+	volumes, resp := tx.addImageVolumes(&logv1.VM{Name: vm.Name, Uid: vm.Uid, Spec: next.Spec, WrittenSpec: op.Spec})
+	if resp != nil {
+		return resp
+	}
 	return tx.replaceSpec(vm, next, change{
-		validateOnly: op.ValidateOnly, event: "VMUpdated",
+		validateOnly: op.ValidateOnly, event: "VMUpdated", volumes: volumes,
 		restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART,
 	})
 }
@@ -111,6 +116,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = grown
 	}
+	next = layers.Change{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
 	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
@@ -163,6 +169,7 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 type change struct {
 	event                        string
 	validateOnly, fresh, restart bool
+	volumes                      []*logv1.ClusterVolume // of the next spec, and not stored yet
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
@@ -213,7 +220,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if node != nil && tx.Unsettled(vm) && !tx.Unsettled(old) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkBeforeSettled, old.Name)
 	}
-	if resp := tx.holdVolumes(vm); resp != nil {
+	if resp := tx.holdVolumes(vm, c.volumes...); resp != nil {
 		return resp
 	}
 	copies.DateHolds(vm.Volumes, old)
@@ -229,7 +236,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if tx.recordDisks(vm); c.validateOnly {
 		return vmResponse(vm)
 	}
-	storeVolumeCopies(tx, vm, edits, own)
+	storeVolumeCopies(tx, vm, edits, append(c.volumes, own...))
 	history := slices.DeleteFunc(slices.Clone(tx.History(vm.Name)), func(g *logv1.Generation) bool {
 		return g.SpecGeneration == next.SpecGeneration
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
@@ -130,15 +131,6 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	tx.addSessionItem(&logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
 	tx.addEvent("VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	return volumeResponse(v)
-}
-
-// newVolume returns a volume without a host.
-func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
-	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
-	return &logv1.ClusterVolume{
-		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(), OvercommitMilli: tx.layerOvercommit(),
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
-	}
 }
 
 // hostForVolume returns the emptiest host that fits a volume and, if beside is not nil, a VM with
@@ -294,11 +286,14 @@ func describeUser(s *State, volumeUID string, matches func(vm *logv1.VM, readOnl
 
 // holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. A placed VM also keeps the
 // holds of earlier specs, marked as Leaving, because it may still run with them.
-func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
+func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *logv1.Response {
 	var list []*logv1.VolumeHold
 	var first *logv1.ClusterVolume
 	for i, m := range vm.Spec.GetVolumes() {
 		v := s.Volume(m.Volume)
+		if j := slices.IndexFunc(unstored, func(v *logv1.ClusterVolume) bool { return v.Name == m.Volume }); j >= 0 {
+			v = unstored[j]
+		}
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		switch {
 		case m.Own:
@@ -359,6 +354,7 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
+			mib += reserve.SparseMiB(layers.NewVolumeMiB(spec, m), s.layerOvercommit())
 			mib += reserve.SparseMiB(vmspec.SizeOfOwn(spec, m), ownOvercommit(s, spec, m)) // holdVolumes refuses other mounts
 			continue
 		case v.NodeId == 0:

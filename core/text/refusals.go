@@ -21,10 +21,8 @@ var (
 	ConfirmAllMachines = define("ConfirmAllMachines",
 		"the cluster was restored, and its VMs may run on other machines than %[1]s",
 		"use 'blixard cluster confirm-off', which covers all machines of the old cluster")
-	UnnamedVolumesChanged = define("UnnamedVolumesChanged", "an update can't change the unnamed volumes of a VM", "mount a named volume")
-	ContainerChanged      = define("ContainerChanged",
-		"an update can't change the image: the writable layer of the VM belongs to %[1]s",
-		"create another VM, and keep data in volumes")
+	UnnamedVolumeUnused = define("UnnamedVolumeUnused", "the update would leave the unnamed volume %[1]s at %[2]s unused",
+		"keep the volume with --volume %[1]s:%[2]s, also at another path, or continue without its files with --detach %[1]s")
 	ContainerHasNoCommand = define("ContainerHasNoCommand", "the image %[1]s has no default command", "add the program and its arguments")
 	ContainerMissing      = define("ContainerMissing",
 		"the cluster does not have the image %[1]s",

@@ -20,6 +20,7 @@ const (
 	minLayerMiB   = 16
 	maxReference  = 255
 	maxReferences = 64
+	maxKeptLayers = 8
 )
 
 // ImageReference returns the name under which the cluster stores an image: nginx, nginx:latest
@@ -192,6 +193,9 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 	}
 	if err := checkProgramWords(field, p.GetArgv(), p.GetEnv()); err != nil {
 		return err
+	}
+	if n := len(p.GetKeptLayers()); n > maxKeptLayers {
+		return invalidField(field+".kept_layers", text.TooMany, n, maxKeptLayers)
 	}
 	if name := p.GetImage(); len(name) > 2*maxReference || !consistsOf(name, referenceRune) {
 		return invalidField(field+".image", text.ReferenceInvalid, name)

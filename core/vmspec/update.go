@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // SameBuild reports whether two specs agree in all fields that affect the build. A host adds
@@ -32,7 +33,7 @@ func SameGuest(a, b *logv1.VMSpec) bool {
 }
 
 // CheckDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
-// disk is created once, and can only grow.
+// disk is created once, and can only grow. Mounted files can change, and a container image can change with its layer.
 func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
@@ -44,7 +45,9 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 			same = proto.CloneOf(next.GetImage().Disks[i])
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
-		if !proto.Equal(d, same) {
+		was, p := old.GetImage().Program, next.GetImage().GetProgram()
+		canChange := isShared(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
+		if !proto.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}
 	}
@@ -63,12 +66,17 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
+// isShared reports whether a disk of a spec is a file of the cluster, of which the VM has no copy.
+func isShared(spec *logv1.VMSpec, d *logv1.Disk) bool {
+	return slices.Contains(bootspec.SharedDisks(spec.GetImage()), d)
+}
+
 // WithAddedDisks returns an earlier generation of a VM with the disks that were added to the
 // image since: a rollback takes no disk from a VM.
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	had := g
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
+		if isShared(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
 			continue
 		}
 		if g == had {
@@ -86,7 +94,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 func CheckNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetImage().GetDisks() {
 		for _, d := range old.GetImage().GetDisks() {
-			if n.Name == d.Name && n.SizeMib < d.SizeMib {
+			if n.Name == d.Name && n.SizeMib < d.SizeMib && !isShared(old, d) {
 				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
 			}
 		}

@@ -110,7 +110,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	if err != nil {
 		return nil, err
 	}
-	if !changesSpec && !validateOnly {
+	if !changesSpec && !validateOnly && !req.ResolveImage && len(req.DetachPaths) == 0 {
 		return tagOnly(logv1.Kind_KIND_VM, req.Name, tags), nil
 	}
 	spec, fields, err := s.validateUpdate(ctx, req, fields)
@@ -118,7 +118,8 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 		return nil, err
 	}
 	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart}}}, nil
+		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart,
+		ResolveImage: req.ResolveImage, DetachPaths: req.DetachPaths}}}, nil
 }
 
 // validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is

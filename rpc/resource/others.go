@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"strconv"
 	"strings"
 	"time"
 
@@ -117,11 +116,10 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 }
 
 // isUnnamed reports whether a volume was created for a path of a container image. Only the uid of such a
-// volume is that of its VM with a number.
+// volume is that of its VM with numbers.
 func isUnnamed(volumeUID string) bool {
 	_, number, _ := strings.Cut(volumeUID, ".")
-	_, err := strconv.ParseUint(number, 10, 8)
-	return err == nil
+	return number != "" && strings.Trim(number, "0123456789-.") == ""
 }
 
 // Snapshot converts a snapshot.

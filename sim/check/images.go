@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/updates"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -15,7 +16,7 @@ import (
 // imagesChecker checks that a tag names one container image. Only a complete pull moves the tag, and only a
 // user removes it.
 //
-// A VM gets the image that its tag names at its creation, and keeps that image and its kernel.
+// A VM gets the image that its tag names at its creation, and keeps its kernel. Package updates checks the images of later generations.
 type imagesChecker struct {
 	images map[string]*logv1.ArtifactRecord // container images, by digest
 }
@@ -23,7 +24,7 @@ type imagesChecker struct {
 const (
 	oneImage   = "a tag names one image"
 	keepsTag   = "a tag changes only on request"
-	keepsImage = "a VM keeps its image and its kernel"
+	keepsImage = updates.KeepsImage
 )
 
 func (ck *imagesChecker) subscribe(w *env) {
@@ -98,7 +99,8 @@ func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
 		if digests := ck.resolveTag(tag); !slices.Contains(digests, root) {
 			w.FailRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.Index, c.Name, root, tag, digests)
 		}
-	} else if c.Old.WrittenSpec.GetContainer() != nil && (root != bootspec.RootOf(was).Source.Digest || is.Kernel.Digest != was.Kernel.Digest) {
+	} else if c.Old.WrittenSpec.GetContainer() != nil &&
+		(root != bootspec.RootOf(was).Source.Digest && c.Old.SpecGeneration == c.New.SpecGeneration || is.Kernel.Digest != was.Kernel.Digest) {
 		w.FailRun(keepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
 	}
 }

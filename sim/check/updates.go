@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/nixstore"
+	"github.com/blixard/blixard/sim/updates"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -61,6 +62,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 			w.FailRun(promise, "index %d: %s after %v\nbefore: %v\nafter: %v", n.Index, what, oneofValue(cmd, "op"), was, is)
 		}
 	}
+	change := updates.Change{Old: was, New: is, Require: require}
 	pins, restart, rebuilt, restored := was.GetPins(), false, false, -1
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
@@ -70,6 +72,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		require(is.Spec.Copies == cmp.Or(is.WrittenSpec.Copies, was.Spec.Copies), asWritten, "the copies are wrong")
 		require(was.SpecGeneration == cmp.Or(op.SpecGeneration, was.SpecGeneration), asWritten, "the condition is ignored")
 		require(hasUpdate(was.WrittenSpec, is.WrittenSpec, op), asWritten, "the written spec is wrong")
+		change.CheckUpdate(op, w.images.resolveTag)
 		if restart = op.Restart; nixstore.Path("", was.Spec) != nixstore.Path("", is.Spec) {
 			pins = n.Meta.Pins
 		}
@@ -83,7 +86,8 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		if restored = len(list) - 1; op.SpecGeneration != 0 {
 			restored = slices.IndexFunc(list, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
 		}
-		if require(restored >= 0 && sameSpec(withCopies(list[restored].Spec, was.Spec.Copies), is.Spec), rollsBack, "the spec is wrong"); w.IsOver() {
+		isRestored := restored >= 0 && sameSpec(withCopies(change.CheckRollback(list[restored].Spec), was.Spec.Copies), is.Spec)
+		if require(isRestored, rollsBack, "the spec is wrong"); w.IsOver() {
 			return
 		}
 		pins, restart = list[restored].Pins, op.Restart
@@ -104,6 +108,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
 	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
 	ck.replaceSpec(was, restored)
+	change.CheckKeptLayers(ck.history[was.Uid])
 }
 
 // withCopies returns a spec with a number of copies, unless it has one.

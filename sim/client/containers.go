@@ -21,7 +21,7 @@ func (c *client) useContainers() {
 	r := c.choice
 	name, tag := fmt.Sprint("app-", r.IntN(4)), chance.Pick(r, "app:1", "app:2")
 	vm, cmd := c.w.Newest.VMs[name], &logv1.Command{}
-	switch n := r.IntN(40); {
+	switch n := r.IntN(52); {
 	case c.pulled != nil:
 		cmd.Op, c.pulled = &logv1.Command_AddContainer{AddContainer: c.pulled}, nil
 	case n < 6:
@@ -40,6 +40,16 @@ func (c *client) useContainers() {
 	case n < 16:
 		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
 			Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &logv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))},
+		}}
+	case n >= 49:
+		cmd.Op = &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{
+			Name: name, Restart: r.IntN(2) == 0, SpecGeneration: chance.Pick(r, 0, r.Uint32N(vm.SpecGeneration)),
+		}}
+	case n >= 40:
+		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+			Name: name, Merge: true, Fields: []string{"container.reference"}, Restart: r.IntN(3) > 0, ResolveImage: r.IntN(2) == 0,
+			Spec:        &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag}}},
+			DetachPaths: chance.Pick(r, nil, nil, nil, []string{"/data", "/log"}),
 		}}
 	case n < 22:
 		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}}

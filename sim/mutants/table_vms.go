@@ -236,6 +236,18 @@ var vmBugs = []Mutant{
 		Caught: []string{keepsImage}, Harder: sim.Containers,
 	},
 	{
+		Name: "UpdateFollowsTag", What: "each update looks up the tag of the image again",
+		Caught: []string{keepsImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "FailedUpdateDropsLayer", What: "an update that has not worked counts as a success, so a needed layer is deleted",
+		Caught: []string{keepsLayer}, Harder: sim.Containers,
+	},
+	{
+		Name: "RollbackGetsNewLayer", What: "a rollback returns to the old image with an empty layer",
+		Caught: []string{keepsLayer}, Harder: sim.Containers,
+	},
+	{
 		Name: "UsedImageDeleted", What: "an image is deleted while a VM uses it",
 		Caught: []string{needs}, Harder: sim.Containers,
 	},

@@ -20,7 +20,7 @@ const (
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
 func SharedDisks(i *logv1.Image) (list []*logv1.Disk) {
 	for _, d := range i.GetDisks() {
-		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk) {
+		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk || strings.HasPrefix(d.Name, filesPrefix)) {
 			list = append(list, d)
 		}
 	}
@@ -99,4 +99,6 @@ func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 }
 
 // FilesDisk returns the name of the disk with the i-th of a container's mounted files.
-func FilesDisk(i int) string { return "files-" + strconv.Itoa(i) }
+func FilesDisk(i int) string { return filesPrefix + strconv.Itoa(i) }
+
+const filesPrefix = "files-"

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -221,4 +223,62 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	c.Must("vm", "restart", "machine")
 	await("test $(wc -l </starts) = 2")
 	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+packaging.DaemonUnit+"; systemctl is-enabled "+packaging.DaemonUnit+" || :")
+}
+
+func TestImageUpdateAndRollback(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	registry := startRegistry(t)
+	release := func(tag, version, volume string) string {
+		return registry.Add("shop:"+tag, idleImage(v1.Config{Env: []string{"V=" + version}, Volumes: map[string]struct{}{volume: {}}}))
+	}
+	c := upForImages(t, 3, longLease)
+	// visit appends the version to a file of the layer and to one of the volume.
+	visit := func(vm, want string) {
+		t.Helper()
+		c.expectOutput("^"+want+"\n$", "exec", vm, "sh", "-c", "mkdir -p /data; printf $V$E | tee -a /log >>/data/log; sync; echo $(cat /log) $(cat /data/log)")
+	}
+	change := func(message string, args ...string) {
+		t.Helper()
+		if r := c.Run(append(args, "--restart")...); r.code != 0 || !strings.Contains(r.err, message) {
+			t.Fatalf("%v: %v", args, r)
+		}
+	}
+	c.Must("run", "-d", "--name", "web", "-m", "64m", "--size", "256m", "--copies", "2", release("1", "1", "/data"))
+	visit("web", "1 1")
+	change("layer of web is replaced", "vm", "update", "web", "--image", release("2", "2", "/data"))
+	visit("web", "2 12")
+	release("2", "3", "/data")
+	change("", "vm", "update", "web", "--env", "E=e")
+	visit("web", "22e 122e")
+	change("layer of web is replaced", "vm", "update", "web", "--pull")
+	visit("web", "3e 122e3e")
+	change("is unchanged", "vm", "update", "web", "--pull")
+
+	lost := c.HostOf("web")
+	lost.Lose()
+	c.Await("web", bootTimeout, "runs elsewhere", runsElsewhereThan(lost))
+	lost.Start().Await()
+	c.AwaitReady()
+	change("with the writable layer of that image", "vm", "rollback", "web", "--to", "1")
+	visit("web", "11 122e3e1")
+	other, volume := release("4", "4", "/other"), strings.TrimSpace(c.Must("inspect", "-f", "{{(index .Mounts 0).Name}}", "web"))
+	c.Fails(failure.ExitConflict, []string{"unused", "--volume " + volume + ":/data"}, "vm", "update", "web", "--image", other)
+	change("is replaced", "vm", "update", "web", "--image", other, "--volume", volume+":/data")
+	visit("web", "4 122e3e14")
+	c.expectOutput(`^/dev/vd`, "exec", "web", "grep", " /other ", "/proc/mounts")
+	c.Must("rm", "-f", "web")
+
+	// A VM with a volume has no snapshots.
+	c.Must("run", "-d", "--name", "plain", "-m", "64m", "--size", "256m", "-v", t.TempDir()+":/files:ro", release("5", "5", "/files"))
+	visit("plain", "5 5")
+	change("is replaced", "vm", "update", "plain", "--image", release("6", "6", "/files"))
+	visit("plain", "6 6")
+	c.Must("vm", "migrate", "plain")
+	c.Must("snapshot", "create", "plain", "saved")
+	visit("plain", "66 66")
+	c.Must("snapshot", "restore", "saved")
+	visit("plain", "66 66")
+	change("with the writable layer of that image", "vm", "rollback", "plain")
+	visit("plain", "55 55")
 }

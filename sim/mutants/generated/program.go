@@ -18,7 +18,9 @@ import (
 const module = "github.com/blixard/blixard/"
 
 // pure are the packages that get bugs.
-var pure = []string{"core", "core/cluster", "core/candidate", "core/owndisk", "core/records", "core/schedule", "core/vmspec", "vmm", "vmm/shim"}
+var pure = []string{
+	"core", "core/cluster", "core/candidate", "core/layers", "core/owndisk", "core/records", "core/schedule", "core/vmspec", "vmm", "vmm/shim",
+}
 
 // tree is the source of the pure packages.
 type tree struct {

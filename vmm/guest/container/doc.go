@@ -53,6 +53,8 @@ type Config struct {
 	// AwaitClient delays the start of the program until a client attaches, at most a minute.
 	AwaitClient bool    `json:"await_client,omitempty"`
 	Mounts      []Mount `json:"mounts,omitempty"`
+	// Layers has the number of the writable layer, and then those of the layers that are kept for a rollback (default: 0).
+	Layers []uint64 `json:"layers,omitempty"`
 	// AwaitSecrets delays the start of the program until the host has sent its secrets. This file is on the host's disk, so it has none.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 	"unsafe"
 
@@ -43,7 +45,7 @@ func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if used, err = mountRoot(p, layer); err != nil {
+	if used, err = c.mountRoot(p, layer, warn); err != nil {
 		return used, err
 	}
 	if c.layer, err = os.Open(layerDir); err != nil {
@@ -88,7 +90,7 @@ func (c *Config) Leave() {
 	}
 }
 
-func mountRoot(p boot.Params, layer string) (used bool, err error) {
+func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used bool, err error) {
 	image, err := findDisk(p, imageDisk)
 	if err != nil {
 		return false, err
@@ -100,13 +102,36 @@ func mountRoot(p boot.Params, layer string) (used bool, err error) {
 		return false, err
 	}
 	releaseReserve(layer, layerDir)
-	upper, work := filepath.Join(layerDir, "upper"), filepath.Join(layerDir, "work")
+	upper, work := chooseLayer(layerDir, c.Layers, warn)
 	_, err = os.Stat(upper)
 	used = err == nil
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
 		return used, err
 	}
 	return used, mountAt("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
+}
+
+// chooseLayer returns the directories of the first of some layers on a disk, and deletes the older layers that are not
+// among them. A newer one stays: the cluster was restored from a backup that does not know it.
+func chooseLayer(disk string, layers []uint64, warn func(error)) (upper, work string) {
+	if len(layers) == 0 {
+		layers = []uint64{0}
+	}
+	entries, _ := os.ReadDir(disk) // the mount reports what matters
+	for _, e := range entries {
+		kind, number, _ := strings.Cut(e.Name(), "-")
+		switch n, err := strconv.ParseUint(cmp.Or(number, "0"), 10, 64); {
+		case err != nil || kind != "upper" && kind != "work" || slices.Contains(layers, n):
+		case n < slices.Max(layers):
+			if err := os.RemoveAll(filepath.Join(disk, e.Name())); err != nil {
+				warn(fmt.Errorf("delete an old layer: %w", err))
+			}
+		case kind == "upper":
+			warn(fmt.Errorf("the layer %d is newer than the spec of the VM, so its files are not visible", n))
+		}
+	}
+	suffix := strings.TrimSuffix(fmt.Sprint("-", layers[0]), "-0")
+	return filepath.Join(disk, "upper"+suffix), filepath.Join(disk, "work"+suffix)
 }
 
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,

@@ -24,6 +24,9 @@ type VM struct {
 	TakeOver    *blixardv1.TakeOver
 	// Existing is the VM that the draft updates, or nil.
 	Existing *blixardv1.VM
+	// See UpdateVMRequest.
+	ResolveImage bool
+	DetachPaths  []string
 
 	dir         string // the base of relative paths; empty for the working directory
 	hasNewFlake bool   // a flag has named the flake, so it must be evaluated

@@ -2,6 +2,8 @@ package vm
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"net/url"
 	"slices"
@@ -34,7 +36,7 @@ type SpecFlags struct {
 	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, or none (default: default). Repeatable."`
 	Alias      []string          `name:"network-alias" placeholder:"NAME" help:"Additional name of the VM in its networks; none removes them. Repeatable."`
 	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Ports to publish; none removes them. Repeatable."`
-	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
+	Volume     []string          `sep:"none" placeholder:"NAME[:/PATH][:ro]" help:"Volume to attach as a disk, or to mount with --image. Repeatable."`
 	Device     []string          `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through; none removes them. Repeatable."`
 	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"${spec_share_help}"`
 	Process    bool              `help:"Run a program without isolation instead of a VM."`
@@ -120,12 +122,18 @@ func (c *SpecFlags) applySecrets(s *blixardv1.VMSpec) error {
 func (c *SpecFlags) applyVolumes(s *blixardv1.VMSpec) error {
 	for _, text := range c.Volume {
 		m, err := specfile.ParseMount(text)
+		if strings.Contains(text, ":/") {
+			if m, err = parseVolumeFlag(text); err != nil {
+				return err
+			}
+			m.Disk = fmt.Sprintf("mount-%.4x", sha256.Sum256([]byte(m.Volume))) // the name may be too long for a serial
+		}
 		if err != nil {
 			return failure.Usagef("--volume %s: %v", text, err)
 		}
 		i := slices.IndexFunc(s.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
 		if i >= 0 {
-			s.Volumes[i].ReadOnly = m.ReadOnly
+			s.Volumes[i].ReadOnly, s.Volumes[i].MountPoint = m.ReadOnly, cmp.Or(m.MountPoint, s.Volumes[i].MountPoint)
 			continue
 		}
 		s.Volumes = append(s.Volumes, m)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -25,6 +26,7 @@ type updateCmd struct {
 	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${update_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
 	Restart      bool     `help:"Restart the VM when the new spec is built."`
+	Pull         bool     `help:"Pull the container image, and change to it if its tag has moved."`
 
 	SpecFlags
 	RestartPolicy string   `placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never."`
@@ -52,12 +54,12 @@ func (c *updateCmd) Run(s *session.Session) error {
 
 // readDrafts returns the specs in the files of -f, or nil if flags describe the change.
 func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
-	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Restart: c.Restart}
+	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Restart: c.Restart, Pull: c.Pull}
 	same := reflect.DeepEqual(how, *c)
 	switch {
 	case len(c.File) == 0 && c.Name == "":
 		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
-	case len(c.File) == 0 && same:
+	case len(c.File) == 0 && same && !c.Pull:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
 			Next: fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
 	case len(c.File) == 0:
@@ -87,7 +89,7 @@ func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	if err := c.SpecFlags.applyFlags(d, "--restart-policy", c.RestartPolicy); err != nil {
 		return nil, err
 	}
-	if err := c.detachVolumes(d.Spec); err != nil {
+	if err := c.detachVolumes(d); err != nil {
 		return nil, err
 	}
 	keepsData := len(c.Disk)+len(c.Volume)+len(c.Share) > 0 || d.Spec.Copies > 1
@@ -110,7 +112,12 @@ func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
 	if err != nil {
 		return err
 	}
-	prepare := func(name string) error { return draft.Prepare(s, byName[name]) }
+	prepare := func(name string) error {
+		if err := draft.Prepare(s, byName[name]); err != nil {
+			return err
+		}
+		return c.provideImage(s, byName[name])
+	}
 	update := func(id, name string) (*blixardv1.VM, error) {
 		return update(s, id, byName[name], c.ValidateOnly, c.Restart)
 	}
@@ -125,6 +132,38 @@ func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
 	})
 }
 
+// provideImage pulls the container image of a draft if the update needs that. --image follows the tag in the cluster.
+func (c *updateCmd) provideImage(s *session.Session, d *draft.VM) (err error) {
+	image := d.Spec.GetImage()
+	if image == nil && c.Pull {
+		return failure.Usagef("--pull requires a VM with a container image, and %s has none", d.Name)
+	}
+	if err = d.Validate(); err == nil && d.Existing == nil {
+		d.Existing, err = s.GetVM(d.Name)
+	}
+	switch d.ResolveImage = c.Pull || c.Image != ""; {
+	case err != nil || image == nil || c.ValidateOnly:
+	case c.Pull:
+		_, err = findImage(s, image, blixardv1.PullPolicy_PULL_POLICY_ALWAYS)
+	case d.ResolveImage || image.Reference != d.Existing.Spec.GetImage().GetReference():
+		_, err = findImage(s, image, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+	}
+	return err
+}
+
+// reportLayer tells the user if a change of a VM has replaced its writable layer.
+func reportLayer(s *session.Session, old, vm *blixardv1.VM) {
+	was, is := old.GetEffectiveSpec().GetBoot().GetProgram(), vm.GetEffectiveSpec().GetBoot().GetProgram()
+	switch {
+	case was == nil || is == nil || was.Layer == is.Layer:
+	case slices.Contains(was.KeptLayers, is.Layer):
+		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, is.Image)
+	default:
+		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
+			"'blixard vm rollback %[1]s' returns to the old image and its layer.\n", vm.Name, is.Image)
+	}
+}
+
 // update replaces the spec and the labels of a VM with those of a draft.
 func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
 	err := d.Validate()
@@ -136,7 +175,11 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 	}
 	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
 		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
-		Spec: d.Spec, Labels: d.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart})
+		Spec: d.Spec, Labels: d.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart,
+		ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
+	if reportLayer(s, d.Existing, r); err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
+		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n", d.Name, d.Spec.GetImage().GetReference())
+	}
 	removed := maps.Clone(d.Existing.GetLabels())
 	for key := range d.Labels {
 		delete(removed, key)
@@ -192,13 +235,17 @@ func (c *buildCmd) Run(s *session.Session) error {
 }
 
 // detachVolumes removes the volumes of --detach from a spec.
-func (c *updateCmd) detachVolumes(s *blixardv1.VMSpec) error {
+func (c *updateCmd) detachVolumes(d *draft.VM) error {
 	for _, name := range c.Detach {
-		i := slices.IndexFunc(s.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == name })
-		if i < 0 {
+		hasName, all := func(o *blixardv1.VolumeMount) bool { return o.Volume == name }, d.Existing.GetEffectiveSpec().GetVolumes()
+		if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
+			d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
+		} else if i, image := slices.IndexFunc(all, hasName), d.Spec.GetImage(); i >= 0 && image != nil && all[i].MountPoint != "" {
+			d.DetachPaths = append(d.DetachPaths, all[i].MountPoint)
+			image.Volumes = slices.DeleteFunc(image.Volumes, func(path string) bool { return path == all[i].MountPoint })
+		} else {
 			return failure.Usagef("--detach %s: the VM has no such volume", name)
 		}
-		s.Volumes = slices.Delete(s.Volumes, i, i+1)
 	}
 	return nil
 }

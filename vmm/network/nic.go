@@ -58,7 +58,7 @@ func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 		if n.Addr6, err = netip.ParsePrefix(c.Address6); err != nil || !n.Addr6.Addr().Is6() {
 			return n, fmt.Errorf("%.60q is not an IPv6 address with a prefix length", c.Address6)
 		}
-		if n.Network = c.Network; strings.Trim(c.Network, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+		if n.Network = c.Network; strings.Trim(strings.ToLower(c.Network), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
 			return n, fmt.Errorf("%.70q is not the name of a network", c.Network)
 		}
 	}

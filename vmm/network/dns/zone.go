@@ -59,7 +59,7 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		return []dns.RR{&dns.PTR{Hdr: header(dns.TypePTR), Ptr: dns.Fqdn(m.VM.Name + "." + boot.SearchDomain(m.Interface.Network))}}, true
 	}
 	for _, own := range z.client.Interfaces {
-		domain := boot.SearchDomain(own.Network)
+		domain := strings.ToLower(boot.SearchDomain(own.Network))
 		exists = exists || name == domain || name == boot.Domain
 		label := strings.TrimSuffix(name, "."+domain)
 		if strings.HasSuffix(label, "."+boot.Domain) { // a name with dots must not replace the full name of a VM of another network

@@ -46,7 +46,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		was, p := old.GetImage().Program, next.GetImage().GetProgram()
-		canChange := isShared(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
+		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
 		if !proto.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}
@@ -66,9 +66,9 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// isShared reports whether a disk of a spec is a file of the cluster, of which the VM has no copy.
-func isShared(spec *logv1.VMSpec, d *logv1.Disk) bool {
-	return slices.Contains(bootspec.SharedDisks(spec.GetImage()), d)
+// followsSource reports whether a disk of a spec always has the content of its source.
+func followsSource(spec *logv1.VMSpec, d *logv1.Disk) bool {
+	return slices.Contains(bootspec.SharedDisks(spec.GetImage()), d) || bootspec.IsFilesDisk(spec.GetImage(), d)
 }
 
 // WithAddedDisks returns an earlier generation of a VM with the disks that were added to the
@@ -76,7 +76,7 @@ func isShared(spec *logv1.VMSpec, d *logv1.Disk) bool {
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	had := g
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if isShared(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
+		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
 			continue
 		}
 		if g == had {
@@ -94,7 +94,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 func CheckNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetImage().GetDisks() {
 		for _, d := range old.GetImage().GetDisks() {
-			if n.Name == d.Name && n.SizeMib < d.SizeMib && !isShared(old, d) {
+			if n.Name == d.Name && n.SizeMib < d.SizeMib && !followsSource(old, d) {
 				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
 			}
 		}

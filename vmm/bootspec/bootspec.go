@@ -20,7 +20,7 @@ const (
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
 func SharedDisks(i *logv1.Image) (list []*logv1.Disk) {
 	for _, d := range i.GetDisks() {
-		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk || strings.HasPrefix(d.Name, filesPrefix)) {
+		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk) {
 			list = append(list, d)
 		}
 	}
@@ -102,3 +102,8 @@ func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 func FilesDisk(i int) string { return filesPrefix + strconv.Itoa(i) }
 
 const filesPrefix = "files-"
+
+// IsFilesDisk reports whether a disk has mounted files. They may be private, so each VM has its own copy.
+func IsFilesDisk(i *logv1.Image, d *logv1.Disk) bool {
+	return i.GetProgram() != nil && d.Source != nil && d.ReadOnly && strings.HasPrefix(d.Name, filesPrefix)
+}

@@ -76,6 +76,23 @@ func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *log
 	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
 }
 
+// RenewDisk is CreateDisk for a read-only disk whose source can change. A copy of another source is replaced.
+func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) error {
+	const attribute = "user.blixard.source"
+	path, digest := DiskPath(state, d.Name), make([]byte, 64)
+	if n, err := unix.Lgetxattr(path, attribute, digest); err == nil && string(digest[:n]) == d.Source.Digest {
+		return nil
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := createDiskAt(ctx, store, path, d); err != nil {
+		return err
+	}
+	_ = unix.Lsetxattr(path, attribute, []byte(d.Source.Digest), 0) // without it, the next start copies the disk again
+	return nil
+}
+
 func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *logv1.Disk) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {

@@ -63,15 +63,42 @@ func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
 	if err := c.configureKernel(); err != nil {
 		return used, err
 	}
-	for _, m := range c.Mounts {
-		if err := m.mountInRoot(p, !used); err != nil {
-			return used, fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
-		}
+	if err := c.mountAll(p, !used); err != nil {
+		return used, err
 	}
 	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil || !c.ReadOnly {
 		return used, err
 	}
 	return used, remountRoot(unix.MS_RDONLY)
+}
+
+// mountAll mounts parents first. As in Docker, a new volume below another mount gets the files of the image,
+// and not those of that mount. Projects rely on this for node_modules.
+func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
+	hidden := map[int]int{} // directories of the image, by the index of their volume
+	for i, m := range c.Mounts {
+		isNested := slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return strings.HasPrefix(m.Path, o.Path+"/") })
+		if m.Disk == "" || m.Content || !isNested || slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return o.Path == m.Path }) {
+			continue
+		}
+		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full layer must start
+		if tree, err := unix.OpenTree(unix.AT_FDCWD, m.Path+"/", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC); err == nil {
+			defer unix.Close(tree)
+			hidden[i] = tree
+		}
+	}
+	for i, m := range c.Mounts {
+		if tree, ok := hidden[i]; ok {
+			err = cmp.Or(os.MkdirAll(m.Path, 0o755), unix.MoveMount(tree, "", unix.AT_FDCWD, m.Path+"/", unix.MOVE_MOUNT_F_EMPTY_PATH))
+		}
+		if err == nil {
+			err = m.mountInRoot(p, firstStart)
+		}
+		if err != nil {
+			return fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
+		}
+	}
+	return nil
 }
 
 func remountRoot(flags uintptr) error {

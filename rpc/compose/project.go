@@ -122,7 +122,9 @@ func (s scope) convertNetwork(n types.NetworkConfig) *specfile.Network {
 func (s scope) readContent(c types.FileObjectConfig) []byte {
 	if c.File != "" && !c.External {
 		content, err := s.machine.ReadFile(c.File)
-		s.errors.Add(s.at("file"), err)
+		if path, _ := s.machine.Resolve(c.File); !s.errors.Add(s.at("file"), err) && s.path[0] == "secrets" {
+			s.SecretPaths = append(s.SecretPaths, path)
+		}
 		return content
 	}
 	content := cmp.Or(c.Content, s.project.Environment[c.Environment])

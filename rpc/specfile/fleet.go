@@ -20,6 +20,8 @@ type Fleet struct {
 	Inactive []string
 	// Paths are the local files and directories that a deploy reads. They are absolute, and have no links.
 	Paths []string
+	// SecretPaths are those of Paths that have the value of a secret of a compose file.
+	SecretPaths []string
 	// Notes are sentences for the plan, such as keys that have no effect in a VM.
 	Notes []string
 }
@@ -81,6 +83,8 @@ type Build struct {
 	Flags []string
 	// Always means that each deploy runs the builder, even if no input has changed.
 	Always bool
+	// Bases are the builds of the fleet whose images the Dockerfile names.
+	Bases []*Build
 }
 
 // LocalMount is a file or a directory of the user's machine that a VM mounts.

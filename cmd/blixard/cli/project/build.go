@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -32,89 +33,105 @@ import (
 // The tag of a built image is a hash of its inputs. So a plan needs no build, and unchanged inputs keep their image,
 // also on a machine whose builder has no cache.
 
-// buildOrder returns the services with a build, each after those that it depends on. Their images may be its base.
-func buildOrder(f *specfile.Fleet) (order []*specfile.Service) {
-	seen := map[string]bool{}
-	var visit func(name string)
-	visit = func(name string) {
-		s := find(f.Services, func(s *specfile.Service) bool { return s.Name == name })
-		if s == nil || seen[name] {
-			return
+func readDockerfile(b *specfile.Build) ([]byte, error) {
+	if b.Inline != "" {
+		return []byte(b.Inline), nil
+	}
+	return os.ReadFile(b.Dockerfile)
+}
+
+var baseImage = regexp.MustCompile(`(?im)(?:^\s*FROM\s+(?:--\S+\s+)*|\bfrom=)([^\s,]+)`)
+
+// linkBuilds gives a build to the services that only name its image, and finds the bases of each build.
+// A deploy of some services then needs no others.
+func linkBuilds(f *specfile.Fleet) error {
+	builderOf := func(image string) *specfile.Service {
+		return find(f.Services, func(s *specfile.Service) bool {
+			return s.Build != nil && strings.TrimSuffix(s.Spec.GetImage().Reference, ":latest") == strings.TrimSuffix(image, ":latest")
+		})
+	}
+	for _, s := range f.Services {
+		if s.Build == nil {
+			continue
 		}
-		seen[name] = true
-		for _, d := range s.DependsOn {
-			visit(d.Service)
+		dockerfile, err := readDockerfile(s.Build)
+		if err != nil {
+			return err
 		}
-		if s.Build != nil {
-			order = append(order, s)
+		for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
+			if base := builderOf(string(match[1])); base != nil && !slices.Contains(appendWithBases(nil, base.Build), s.Build) {
+				s.Build.Bases = append(s.Build.Bases, base.Build)
+			}
 		}
 	}
 	for _, s := range f.Services {
-		visit(s.Name)
-	}
-	return order
-}
-
-// nameBuilds sets the tags of built images, also in the services that only use one.
-func nameBuilds(s *session.Session, f *specfile.Fleet) error {
-	p := s.NewProgress()
-	defer p.Clear()
-	built := map[string]string{}
-	for _, service := range buildOrder(f) {
-		p.Set("reading the build context of %s", service.Name)
-		hash, err := hashInputs(service.Build, built)
-		if err != nil {
-			return &failure.Failure{Code: failure.ExitError, What: "cannot read the build context of " + service.Name, Why: output.OneLine(err.Error()),
-				Next: "list the files that the build does not need in .dockerignore"}
-		}
-		image := service.Spec.GetImage()
-		dir, base := filepath.Split(image.Reference)
-		base, _, _ = strings.Cut(base, ":")
-		built[image.Reference] = dir + base + ":" + hash
-		image.Reference = built[image.Reference]
-	}
-	for _, service := range f.Services {
-		if image := service.Spec.GetImage(); image != nil {
-			image.Reference = cmp.Or(built[image.Reference], image.Reference)
+		if builder := builderOf(s.Spec.GetImage().GetReference()); s.Build == nil && builder != nil {
+			s.Build, s.Pull = builder.Build, builder.Pull
 		}
 	}
 	return nil
 }
 
-// hashInputs returns a hash that does not depend on the times, the owners or the place of the files. built has the
-// tags of earlier builds by their plain names.
-func hashInputs(b *specfile.Build, built map[string]string) (_ string, err error) {
-	dockerfile := []byte(b.Inline)
-	if b.Inline == "" {
-		dockerfile, err = os.ReadFile(b.Dockerfile)
+// appendWithBases appends a build after its bases, each once.
+func appendWithBases(list []*specfile.Build, b *specfile.Build) []*specfile.Build {
+	if slices.Contains(list, b) {
+		return list
+	}
+	for _, base := range b.Bases {
+		list = appendWithBases(list, base)
+	}
+	return append(list, b)
+}
+
+// nameBuild sets the tag of a built image.
+func nameBuild(f *specfile.Fleet, service *specfile.Service) error {
+	skips := func(path string) bool {
+		isSecret := slices.Contains(f.SecretPaths, path) // viewers see the tag, and could test passwords against it
+		isWritten := slices.ContainsFunc(f.Services, func(s *specfile.Service) bool {
+			return slices.ContainsFunc(s.Mounts, func(m specfile.LocalMount) bool { return m.Source == path && !m.ReadOnly })
+		})
+		if isSecret {
+			f.Notes = append(f.Notes, fmt.Sprintf("%s: the build can copy the secret %s into the image; list it in .dockerignore", service.Name, f.Relative(path)))
+		} else if isWritten {
+			f.Notes = append(f.Notes, fmt.Sprintf("%s: each change of %s causes a new build, unless .dockerignore lists it", service.Name, f.Relative(path)))
+		}
+		return isSecret || filepath.Base(path) == ".git"
 	}
 	h := sha256.New()
-	fmt.Fprintf(h, "%q %q\n", dockerfile, b.Flags)
-	for _, name := range slices.Sorted(maps.Keys(built)) {
-		if slices.ContainsFunc(strings.Fields(string(dockerfile)), func(word string) bool {
-			return strings.TrimSuffix(strings.TrimPrefix(word, "--from="), ":latest") == strings.TrimSuffix(name, ":latest")
-		}) {
-			fmt.Fprintln(h, built[name])
+	for _, b := range appendWithBases(nil, service.Build) {
+		if err := hashInputs(h, b, skips); err != nil {
+			return &failure.Failure{Code: failure.ExitError, What: "cannot read the build context of " + service.Name, Why: output.OneLine(err.Error()),
+				Next: "list the files that the build does not need in .dockerignore"}
 		}
 	}
+	dir, base := filepath.Split(service.Spec.GetImage().Reference)
+	base, _, _ = strings.Cut(base, ":")
+	service.Spec.GetImage().Reference = fmt.Sprintf("%s%s:%.6x", dir, base, h.Sum(nil))
+	return nil
+}
+
+// hashInputs writes the inputs of a build, without the times, the owners and the place of the files.
+func hashInputs(h io.Writer, b *specfile.Build, skips func(path string) bool) error {
+	dockerfile, err := readDockerfile(b)
+	fmt.Fprintf(h, "%q %q\n", dockerfile, b.Flags)
 	ignored, _ := os.ReadFile(filepath.Join(b.Context, ".dockerignore")) // optional
 	for _, other := range []string{b.Context + "/.containerignore", b.Dockerfile + ".dockerignore", b.Dockerfile + ".containerignore"} {
 		if _, err := os.Stat(other); err == nil && filepath.IsAbs(other) { // only some builders prefer this file
 			ignored = nil
 		}
 	}
-	err = cmp.Or(err, hashDirectory(h, b.Context, ignored))
+	err = cmp.Or(err, hashDirectory(h, b.Context, ignored, skips))
 	for _, name := range slices.Sorted(maps.Keys(b.Contexts)) {
 		if fmt.Fprintf(h, "%q\n", name); filepath.IsAbs(b.Contexts[name]) {
-			err = cmp.Or(err, hashDirectory(h, b.Contexts[name], nil))
+			err = cmp.Or(err, hashDirectory(h, b.Contexts[name], nil, skips))
 		} else {
 			fmt.Fprintln(h, b.Contexts[name])
 		}
 	}
-	return fmt.Sprintf("%.6x", h.Sum(nil)), err
+	return err
 }
 
-func hashDirectory(h io.Writer, dir string, dockerignore []byte) error {
+func hashDirectory(h io.Writer, dir string, dockerignore []byte, skips func(path string) bool) error {
 	patterns, unreadable := ignorefile.ReadAll(bytes.NewReader(dockerignore))
 	matcher, err := patternmatcher.New(patterns)
 	if err := cmp.Or(unreadable, err); err != nil {
@@ -125,9 +142,10 @@ func hashDirectory(h io.Writer, dir string, dockerignore []byte) error {
 			return err
 		}
 		name := strings.TrimPrefix(path, dir+"/")
-		if ignored, _ := matcher.MatchesOrParentMatches(name); ignored && e.IsDir() && !matcher.Exclusions() {
+		ignored, _ := matcher.MatchesOrParentMatches(name) // the builder reports a wrong pattern
+		if skipped := !ignored && skips(path); e.IsDir() && (skipped || ignored && !matcher.Exclusions()) {
 			return fs.SkipDir
-		} else if ignored {
+		} else if skipped || ignored {
 			return nil
 		}
 		info, missing := e.Info()
@@ -166,7 +184,7 @@ func findBuilder(ctx context.Context) (string, error) {
 			return name, nil
 		}
 	}
-	return "", &failure.Failure{Code: failure.ExitError, What: "build needs Docker, Podman or Buildah on this machine", Why: strings.Join(reasons, "\n"),
+	return "", &failure.Failure{Code: failure.ExitError, What: "build needs Docker, Podman or Buildah on this machine", Why: strings.Join(reasons, nextLine),
 		Next: "install or start one of them, for example with 'apt install buildah'"}
 }
 
@@ -177,7 +195,7 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 	if connect.CodeOf(err) != connect.CodeNotFound && (err != nil || !pull && !service.Build.Always) {
 		return err
 	}
-	builder, err := findBuilder(s.Context())
+	program, err := findBuilder(s.Context())
 	if err != nil {
 		return err
 	}
@@ -186,10 +204,10 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 		return err
 	}
 	defer os.RemoveAll(dir)
-	fmt.Fprintf(s.Err, "Building %s with %s.\n", name, builder)
-	archive, err := runBuilder(s.Context(), builder, service.Build, pull, dir, output.FilterEscapes(s.Err, output.ColorEscapes))
+	fmt.Fprintf(s.Err, "Building %s with %s.\n", name, program)
+	archive, err := builder{program, dir, output.FilterEscapes(s.Err, output.ColorEscapes)}.buildArchive(s.Context(), service.Build, pull)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "cannot build the image of " + service.Name, Why: builder + ": " + err.Error(),
+		return &failure.Failure{Code: failure.ExitError, What: "cannot build the image of " + service.Name, Why: program + ": " + err.Error(),
 			Next: "correct the error in the output above, and deploy again"}
 	}
 	defer archive.Close()
@@ -200,20 +218,46 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 	return err
 }
 
-// runBuilder returns the archive of a new image. dir is an empty, private directory.
-func runBuilder(ctx context.Context, builder string, b *specfile.Build, pull bool, dir string, log io.Writer) (_ *os.File, err error) {
-	env, kind := os.Environ(), filepath.Base(builder)
-	run := func(args ...string) error {
-		cmd := exec.CommandContext(ctx, builder, args...)
-		cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = env, log, log, 10*time.Second
-		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
-		return cmd.Run()
-	}
-	dockerfile, idFile, archive := b.Dockerfile, filepath.Join(dir, "id"), filepath.Join(dir, "image.tar")
-	if b.Inline != "" {
-		dockerfile = filepath.Join(dir, "Dockerfile")
-		if err := os.WriteFile(dockerfile, []byte(b.Inline), 0o600); err != nil {
+// builder runs Docker, Podman or Buildah.
+type builder struct {
+	program string
+	dir     string // empty and private
+	log     io.Writer
+}
+
+func (r builder) run(ctx context.Context, env []string, args ...string) error {
+	cmd := exec.CommandContext(ctx, r.program, args...)
+	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = env, r.log, r.log, 10*time.Second
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	return cmd.Run()
+}
+
+// buildArchive returns the archive of an image. Its bases are built too, because their local tags may be outdated.
+func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bool) (*os.File, error) {
+	idFile, archive := filepath.Join(r.dir, "id"), filepath.Join(r.dir, "image.tar")
+	for _, b := range appendWithBases(nil, last) {
+		if err := r.build(ctx, b, idFile, pull && len(b.Bases) == 0); err != nil { // no registry has a base
 			return nil, err
+		}
+	}
+	text, err := os.ReadFile(idFile)
+	if id := strings.TrimPrefix(strings.TrimSpace(string(text)), "sha256:"); err == nil && filepath.Base(r.program) == "buildah" {
+		err = r.run(ctx, nil, "push", "--quiet", id, "docker-archive:"+archive)
+	} else if err == nil {
+		err = r.run(ctx, nil, "save", "--output="+archive, id)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return os.Open(archive)
+}
+
+func (r builder) build(ctx context.Context, b *specfile.Build, idFile string, pull bool) error {
+	env, kind, dockerfile := os.Environ(), filepath.Base(r.program), b.Dockerfile
+	if b.Inline != "" {
+		dockerfile = filepath.Join(r.dir, "Dockerfile")
+		if err := os.WriteFile(dockerfile, []byte(b.Inline), 0o600); err != nil {
+			return err
 		}
 	}
 	args := append([]string{"build", "--file=" + dockerfile, "--iidfile=" + idFile}, b.Flags...)
@@ -236,17 +280,5 @@ func runBuilder(ctx context.Context, builder string, b *specfile.Build, pull boo
 		variable := fmt.Sprint("BLIXARD_BUILD_SECRET_", len(env))
 		env, args = append(env, variable+"="+string(value), "DOCKER_BUILDKIT=1"), append(args, "--secret=id="+id+",env="+variable)
 	}
-	if err := run(append(args, b.Context)...); err != nil {
-		return nil, err
-	}
-	text, err := os.ReadFile(idFile)
-	if id := strings.TrimPrefix(strings.TrimSpace(string(text)), "sha256:"); err == nil && kind == "buildah" {
-		err = run("push", "--quiet", id, "docker-archive:"+archive)
-	} else if err == nil {
-		err = run("save", "--output="+archive, id)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return os.Open(archive)
+	return r.run(ctx, env, append(args, b.Context)...)
 }

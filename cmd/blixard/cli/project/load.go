@@ -84,7 +84,7 @@ func Load(ctx context.Context, o Options) (fleet *specfile.Fleet, err error) {
 		return nil, explain(err)
 	}
 	fleet.Paths = m.paths()
-	return fleet, nil
+	return fleet, linkBuilds(fleet)
 }
 
 // explain turns the mistakes of a project into one failure. Their texts may come from a stranger.
@@ -100,5 +100,8 @@ func explain(err error) error {
 	for _, e := range list {
 		lines = append(lines, output.OneLine(e.Error()))
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d parts of the project can't be deployed", len(list)), Why: strings.Join(lines, "\n")}
+	return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d parts of the project can't be deployed", len(list)), Why: strings.Join(lines, nextLine)}
 }
+
+// nextLine continues the reason of a failure below its first line.
+const nextLine = "\n           "

@@ -161,7 +161,14 @@ func TestComposeLocatesMistakes(t *testing.T) {
 func TestComposeBuildTagFollowsInputs(t *testing.T) {
 	hash := func(changes string) string {
 		dir := writeProject(t, txtar.Parse([]byte(`-- compose.yaml --
-services: {a: {build: {context: app, args: [V]}}}
+services:
+  a: {image: shop-b, secrets: [s]}
+  b: {build: {context: app, args: [V]}}
+  c: {build: base, image: base}
+secrets: {s: {file: app/password}}
+-- app/password --
+1
+-- base/Dockerfile --
 -- app/Dockerfile --
 FROM base
 -- app/.dockerignore --
@@ -173,16 +180,15 @@ logs
 		if err != nil {
 			t.Fatal(err)
 		}
-		base, _ := os.ReadFile(dir + "/base")
-		sum, err := hashInputs(f.Services[0].Build, map[string]string{"base:latest": string(base)})
-		if err != nil {
+		if err := nameBuild(f, f.Services[0]); err != nil {
 			t.Fatal(err)
 		}
-		return sum
+		return f.Services[0].Spec.GetImage().Reference
 	}
 	for changes, same := range map[string]bool{
 		"": true, "-- other --": true, "-- app/logs/a --": true, "-- app/logs/kept --": false, "-- app/main --\n2": false,
-		"-- app/link -> main --": false, "-- .env --\nV=1": false, "-- base --\n2": false,
+		"-- app/link -> main --": false, "-- .env --\nV=1": false, "-- base/a --": false,
+		"-- app/password --\n2": true, "-- app/.git/index --": true,
 	} {
 		if (hash(changes) == hash("")) != same {
 			t.Errorf("%q: want the same tag: %v", changes, same)

@@ -10,9 +10,13 @@ import (
 	"strconv"
 	"strings"
 
+	"connectrpc.com/connect"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/compose"
 	"github.com/blixard/blixard/rpc/specfile"
@@ -22,11 +26,18 @@ import (
 // existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
 func Resolve(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
 	defer s.SuspendTimeout()()
-	if err := cmp.Or(nameBuilds(s, f), choosePorts(s, f, existing)); err != nil {
+	if err := choosePorts(s, f, existing); err != nil {
 		return err
 	}
+	p := s.NewProgress()
+	defer p.Clear()
 	for _, service := range f.Services {
-		m := mounter{s, f, service, existing[service.Name]}
+		if p.Set("reading the files of %s", service.Name); service.Build != nil {
+			if err := nameBuild(f, service); err != nil {
+				return err
+			}
+		}
+		m := mounter{s, f, service, existing}
 		for i, mount := range service.Mounts {
 			if err := m.add(mount, fmt.Sprint(localPrefix, i)); err != nil {
 				return err
@@ -34,7 +45,7 @@ func Resolve(s *session.Session, f *specfile.Fleet, existing map[string]*blixard
 		}
 		d := &draft.VM{VM: service.VM}
 		err := d.DigestImages(s)
-		if err == nil && service.Spec.GetFlake() != nil {
+		if p.Clear(); err == nil && service.Spec.GetFlake() != nil {
 			err = draft.Prepare(s, d)
 		}
 		if err != nil {
@@ -104,10 +115,10 @@ func LocalVolumeName(fleet, path string) string {
 
 // A mounter adds the local mounts of one service to its spec.
 type mounter struct {
-	s       *session.Session
-	fleet   *specfile.Fleet
-	service *specfile.Service
-	old     *blixardv1.VM // may be nil
+	s        *session.Session
+	fleet    *specfile.Fleet
+	service  *specfile.Service
+	existing map[string]*blixardv1.VM
 }
 
 func (m mounter) notef(format string, args ...any) {
@@ -120,39 +131,33 @@ func (m mounter) add(mount specfile.LocalMount, name string) error {
 		m.addCopy(mount)
 		return nil
 	}
-	spec, old, shown := m.service.Spec, m.old.GetSpec(), m.fleet.Relative(mount.Source)
-	isCopy := func(v *blixardv1.VolumeMount) bool {
-		return v.MountPoint == mount.Target && strings.HasPrefix(v.Disk, localPrefix)
+	spec, old, shown := m.service.Spec, m.existing[m.service.Name], m.fleet.Relative(mount.Source)
+	volume := LocalVolumeName(m.fleet.Name, shown)
+	stored, err := m.s.API.Volume.GetVolume(m.s.Context(), &blixardv1.GetVolumeRequest{Name: volume})
+	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+		return err
 	}
-	if v := find(old.GetVolumes(), isCopy); v != nil {
-		if files := find(old.GetImage().GetFiles(), func(f *blixardv1.MountedFiles) bool { return f.MountPoint == mount.Target }); files != nil {
-			spec.GetImage().Files = append(spec.GetImage().Files, files) // the volume may not be filled yet
-		}
-		m.notef("%s is in the volume %s, and local changes don't reach it; with :ro, each deploy copies them", shown, v.Volume)
-		return m.addVolume(mount, v.Volume, name)
-	}
+	live := cmp.Or(find(old.GetSpec().GetShares(), func(o *blixardv1.Share) bool { return o.Source == mount.Source }),
+		find(old.GetSpec().GetShares(), func(o *blixardv1.Share) bool { return o.MountPoint == mount.Target }))
 	share := &blixardv1.Share{Tag: name, Source: mount.Source, MountPoint: mount.Target, User: strconv.Itoa(os.Geteuid())}
 	why, err := m.whyNotShared(share)
-	info, missing := os.Stat(mount.Source)
-	isShared := func(o *blixardv1.Share) bool { return o.MountPoint == mount.Target || o.Source == mount.Source }
-	switch live := cmp.Or(find(old.GetShares(), func(o *blixardv1.Share) bool { return o.MountPoint == mount.Target }), find(old.GetShares(), isShared)); {
+	switch info, missing := os.Stat(mount.Source); {
 	case err != nil:
 		return err
+	case stored != nil && live == nil:
+		m.notef("%s is in the volume %s, and local changes don't reach it; with :ro, each deploy copies them", shown, volume)
+		return m.addVolume(mount, volume, name)
 	case why == "":
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, which the VM can write", shown)
 	case live != nil:
 		share.Source, share.User = live.Source, live.User
 		spec.Shares = append(spec.Shares, share)
-		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume", live.Source, m.old.GetStatus().GetNode(), m.old.Name)
+		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume", live.Source, old.GetStatus().GetNode(), old.Name)
 	case missing == nil && !info.IsDir():
 		m.addCopy(mount)
 		m.notef("the file %s is a read-only copy, because %s", shown, why)
 	default:
-		volume := LocalVolumeName(m.fleet.Name, shown)
-		if missing == nil {
-			m.addCopy(mount)
-		}
 		m.notef("%s is copied into the volume %s once, because %s; with :ro, each deploy copies it", shown, volume, why)
 		return m.addVolume(mount, volume, name)
 	}
@@ -193,8 +198,35 @@ func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
 		return explain(specfile.Errors{{Position: mount.Position, Advice: "add :ro, or use a named volume with x-blixard: {per_replica: true}",
 			Message: m.fleet.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume"}})
 	}
+	if err := m.addFirstFiles(mount, name); err != nil {
+		return err
+	}
 	m.fleet.Volumes = append(m.fleet.Volumes, &specfile.Volume{Resource: specfile.Resource{Name: name, Position: mount.Position}, Spec: &blixardv1.VolumeSpec{}})
 	m.service.Spec.Volumes = append(m.service.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
+	return nil
+}
+
+// addFirstFiles adds the files that fill a volume. An existing one needs them too, because its first start may have failed.
+func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
+	old, image := m.existing[m.service.Name].GetSpec(), m.service.Spec.GetImage()
+	if v := find(old.GetVolumes(), func(v *blixardv1.VolumeMount) bool { return v.Volume == volume }); v != nil {
+		if files := find(old.GetImage().GetFiles(), func(f *blixardv1.MountedFiles) bool { return f.MountPoint == v.MountPoint }); files != nil {
+			image.Files = append(image.Files, &blixardv1.MountedFiles{Source: files.Source, MountPoint: mount.Target})
+		}
+		return nil
+	}
+	overlaps := func(o *blixardv1.Share) bool {
+		return strings.HasPrefix(o.Source+"/", mount.Source+"/") || strings.HasPrefix(mount.Source+"/", o.Source+"/")
+	}
+	for _, vm := range m.existing {
+		if slices.ContainsFunc(vm.Spec.Shares, overlaps) {
+			return &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(fmt.Sprintf("%s: cannot copy %s into a volume", mount.Position, mount.Source)),
+				Why: "the VM " + vm.Name + " has these files as a live share", Next: "run 'blixard vm unshare " + vm.Name + "' first"}
+		}
+	}
+	if _, err := os.Stat(mount.Source); err == nil {
+		m.addCopy(mount)
+	}
 	return nil
 }
 
@@ -202,8 +234,8 @@ func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
 func Provide(s *session.Session, f *specfile.Fleet, pull bool) error {
 	defer s.SuspendTimeout()()
 	provided := map[string]bool{}
-	for _, service := range buildOrder(f) {
-		if name := service.Spec.GetImage().Reference; !provided[name] {
+	for _, service := range f.Services {
+		if name := service.Spec.GetImage().GetReference(); service.Build != nil && !provided[name] {
 			if err := provideBuild(s, service, pull); err != nil {
 				return err
 			}

@@ -2,6 +2,9 @@ package compose
 
 import (
 	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -74,5 +77,29 @@ func TestPastedComposeUsesNothingLocal(t *testing.T) {
 		if _, err := load("services: {a: {image: a, " + rest); err == nil || !strings.Contains(err.Error(), "pasted text can't use local files") {
 			t.Errorf("%s: %v", rest, err)
 		}
+	}
+}
+
+var rewrite = flag.Bool("rewrite", false, "replace the table of keys in docs/deploy.md")
+
+func TestDocsListComposeKeys(t *testing.T) {
+	const file, heading = "../../docs/deploy.md", "### Keys\n"
+	heads := []string{"| below | supported |\n|---|---|", "| below | without effect | reason |\n|---|---|---|", "| below | refused | alternative |\n|---|---|---|"}
+	want := ""
+	for i, g := range Keys {
+		if i == 0 || Keys[i-1].Support != g.Support {
+			want += "\n" + heads[g.Support] + "\n"
+		}
+		parent, last := strings.Replace("`"+g.Parent+"`", "``", "the top", 1), []string{"", " " + g.Why + " |", " " + g.Alternative + " |"}[g.Support]
+		want += fmt.Sprintf("| %s | `%s` |%s\n", parent, strings.ReplaceAll(g.Keys, " ", "`, `"), last)
+	}
+	page, err := os.ReadFile(file)
+	before, rest, _ := strings.Cut(string(page), heading)
+	got, after, _ := strings.Cut(rest, "\n## ")
+	if *rewrite && err == nil {
+		got, err = want, os.WriteFile(file, []byte(before+heading+want+"\n## "+after), 0o644)
+	}
+	if got != want || err != nil {
+		t.Errorf("%s is outdated (%v): run this test with -rewrite", file, err)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"strings"
 	"syscall"
 	"testing"
 

@@ -26,7 +26,7 @@
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-JVn6IOqfj6ihny1rEjnuecVvTleNU4akR5ACqd+Ldh4=";
+        vendorHash = "sha256-a7YcUSJeL50Wlq9RnvUL0s0ocxVmR34LPu0yjCYjFmk=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;

@@ -174,7 +174,8 @@ func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bo
 	r.Name = d.Environment[nameVariable]
 	for _, p := range includes {
 		if r.includes++; r.includes > maxIncludes || len(p.Path) == 0 {
-			return nil, &specfile.Error{Position: r.locate("include"), Message: "an entry has no path, or the files include each other", Advice: "correct the paths"}
+			return nil, &specfile.Error{Position: r.locate("include"),
+				Message: "an entry has no path, or the files include each other", Advice: "correct the paths"}
 		}
 		at := r.locate("include", p.Path[0])
 		for _, paths := range [][]string{p.Path, p.EnvFile} {

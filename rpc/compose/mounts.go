@@ -65,7 +65,8 @@ func WhyNotMountable(source string, mode fs.FileMode) (why, alternative string) 
 
 func (c converter) convertBind(at specfile.Position, v types.ServiceVolumeConfig) {
 	if name := path.Base(v.Source); name == "docker.sock" || name == "podman.sock" {
-		c.refuse(at, "a VM can't use the Docker socket, and no container runs beside it", "remove the mount, and configure the program with the names of services")
+		c.refuse(at, "a VM can't use the Docker socket, and no container runs beside it",
+			"remove the mount, and configure the program with the names of services")
 		return
 	}
 	source, err := c.machine.Resolve(v.Source)

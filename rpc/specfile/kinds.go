@@ -98,7 +98,8 @@ func (f *fleetReader) readDocument(doc *yaml.Node, at Position, dir string) (err
 	node := takeKind(doc)
 	kind := strings.ToLower(node.Value)
 	if kinds[kind] == nil {
-		return &Error{Position{at.File, node.Line, kindKey}, fmt.Sprintf("%.40q is not a kind", node.Value), "use " + alternatives(slices.Sorted(maps.Keys(kinds)))}
+		return &Error{Position{at.File, node.Line, kindKey}, fmt.Sprintf("%.40q is not a kind", node.Value),
+			"use " + alternatives(slices.Sorted(maps.Keys(kinds)))}
 	}
 	m := proto.CloneOf(kinds[kind])
 	r := newReader(at.File, m.ProtoReflect().Descriptor())
@@ -166,7 +167,8 @@ func (f *fleetReader) addService(d *blixardv1.VMDocument, r *reader, dir string)
 	s := &Service{
 		VM:       VM{Name: d.Name, Labels: d.Labels, Spec: d.Spec, References: r.references, file: r.file, lines: r.lines},
 		Position: Position{File: r.file, Line: r.lines[""]}, Replicas: d.Replicas,
-		Update: UpdateConfig{Parallelism: u.GetParallelism(), Delay: u.GetDelay().AsDuration(), Monitor: u.GetMonitor().AsDuration(), NoRollback: u.GetNoRollback()},
+		Update: UpdateConfig{Parallelism: u.GetParallelism(), Delay: u.GetDelay().AsDuration(),
+			Monitor: u.GetMonitor().AsDuration(), NoRollback: u.GetNoRollback()},
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.DependsOn)) {
 		s.DependsOn = append(s.DependsOn, Dependency{Service: name, Condition: []Condition{Started, Started, Healthy, Completed}[d.DependsOn[name]]})

@@ -91,7 +91,8 @@ func nameBuild(f *specfile.Fleet, service *specfile.Service) error {
 			return slices.ContainsFunc(s.Mounts, func(m specfile.LocalMount) bool { return m.Source == path && !m.ReadOnly })
 		})
 		if isSecret {
-			f.Notes = append(f.Notes, fmt.Sprintf("%s: the build can copy the secret %s into the image; list it in .dockerignore", service.Name, f.Relative(path)))
+			f.Notes = append(f.Notes, fmt.Sprintf("%s: the build can copy the secret %s into the image; list it in .dockerignore",
+				service.Name, f.Relative(path)))
 		} else if isWritten {
 			f.Notes = append(f.Notes, fmt.Sprintf("%s: each change of %s causes a new build, unless .dockerignore lists it", service.Name, f.Relative(path)))
 		}

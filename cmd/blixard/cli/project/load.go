@@ -100,7 +100,8 @@ func explain(err error) error {
 	for _, e := range list {
 		lines = append(lines, output.OneLine(e.Error()))
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d parts of the project can't be deployed", len(list)), Why: strings.Join(lines, nextLine)}
+	return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d parts of the project can't be deployed", len(list)),
+		Why: strings.Join(lines, nextLine)}
 }
 
 // nextLine continues the reason of a failure below its first line.

@@ -65,7 +65,8 @@ func (m *machine) check(path string) (string, error) {
 	if resolved != path {
 		path += " leads to " + resolved + ", which"
 	}
-	return "", &specfile.Error{Message: path + " is outside of the project's directory", Advice: "if the project may use it, add --allow-path " + quote(resolved)}
+	return "", &specfile.Error{Message: path + " is outside of the project's directory",
+		Advice: "if the project may use it, add --allow-path " + quote(resolved)}
 }
 
 // quote returns a path as one word for a shell.

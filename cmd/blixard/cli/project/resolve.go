@@ -201,7 +201,8 @@ func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
 	if err := m.addFirstFiles(mount, name); err != nil {
 		return err
 	}
-	m.fleet.Volumes = append(m.fleet.Volumes, &specfile.Volume{Resource: specfile.Resource{Name: name, Position: mount.Position}, Spec: &blixardv1.VolumeSpec{}})
+	m.fleet.Volumes = append(m.fleet.Volumes,
+		&specfile.Volume{Resource: specfile.Resource{Name: name, Position: mount.Position}, Spec: &blixardv1.VolumeSpec{}})
 	m.service.Spec.Volumes = append(m.service.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
 	return nil
 }
@@ -220,8 +221,9 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
 	}
 	for _, vm := range m.existing {
 		if slices.ContainsFunc(vm.Spec.Shares, overlaps) {
-			return &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(fmt.Sprintf("%s: cannot copy %s into a volume", mount.Position, mount.Source)),
-				Why: "the VM " + vm.Name + " has these files as a live share", Next: "run 'blixard vm unshare " + vm.Name + "' first"}
+			return &failure.Failure{Code: failure.ExitConflict,
+				What: output.OneLine(fmt.Sprintf("%s: cannot copy %s into a volume", mount.Position, mount.Source)),
+				Why:  "the VM " + vm.Name + " has these files as a live share", Next: "run 'blixard vm unshare " + vm.Name + "' first"}
 		}
 	}
 	if _, err := os.Stat(mount.Source); err == nil {

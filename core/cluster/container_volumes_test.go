@@ -23,11 +23,13 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		wantEqual(t, owndisk.WaitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
-		// A volume that the user has mounted belongs to the user from then on.
+		// A volume that the user has mounted belongs to the user from then on, and the path gets a new one.
 		moved := clone(spec)
 		moved.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "own", MountPoint: "/own"}}
-		wantList(t, s.accept(updateCmd("app", moved)).GetVm().Spec.Volumes, moved.Volumes...)
-		wantList(t, s.accept(updateCmd("app", spec)).GetVm().Spec.Volumes)
+		mounts := s.accept(updateCmd("app", moved)).GetVm().Spec.Volumes
+		added := &logv1.VolumeMount{Volume: fmt.Sprintf("app-7-%d-1", s.index), Disk: "image-volume-1", MountPoint: "/data"}
+		wantList(t, mounts, moved.Volumes[0], added)
+		wantList(t, s.accept(updateCmd("app", spec)).GetVm().Spec.Volumes, added)
 	}
 }
 
@@ -37,9 +39,9 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 	s.refuse(createCmd("app", referenceSpec("web")), codeExists, text.VolumeExists, name)
 	spec := referenceSpec("web")
 	spec.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "image-volume-0"}}
-	s.refuseInvalid(createCmd("app", spec), "spec.volumes[1].disk")
 	s.accept(createCmd("app", referenceSpec("web")))
 	s.refuseInvalid(updateCmd("app", spec), "spec.volumes[1].disk")
+	wantEqual(t, s.accept(createCmd("other", spec)).GetVm().Spec.Volumes[1].Disk, "image-volume-1")
 }
 
 func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {

@@ -90,7 +90,7 @@ func (c Change) Rollback(g *logv1.Generation) *logv1.Generation {
 	return g
 }
 
-// KeepVolumes gives the next spec the unnamed volumes at some paths. It returns one that the spec would leave unused, or nil.
+// KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.
 // A volume that a rollback has detached returns with the next image that has its path. volume returns the record with a name.
 func (c Change) KeepVolumes(next *logv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *logv1.VolumeMount) {
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
@@ -113,7 +113,7 @@ func (c Change) KeepVolumes(next *logv1.VMSpec, paths, detach []string, volume f
 
 const diskPrefix = "image-volume-"
 
-// AddVolume mounts an unnamed volume unless its path has a mount, and reports whether it did. Its disk gets the first free number from n on.
+// AddVolume mounts an unnamed volume unless its path has a mount, and reports whether it did. The disk gets the first free number from n on.
 func AddVolume(spec *logv1.VMSpec, name, path string, n int) bool {
 	for slices.ContainsFunc(spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }) {
 		n++

@@ -154,7 +154,7 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 const maxIncludes = 100
 
 // loadModel merges the files of a project with those that they include. compose-go would read the .env files of
-// included projects without a hook, so we load these projects, and pass them on as files that the others override.
+// included projects without a hook. So we load these projects, and pass them on as files that the others override.
 func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bool) (mapping, error) {
 	common := func(o *loader.Options) {
 		o.SetProjectName(cmp.Or(r.Name, DefaultName(r.Dir)), r.Name != "")
@@ -229,7 +229,7 @@ func escape(value any) any {
 	return value
 }
 
-// A baseLoader checks the files that extends names. compose-go announces those in the project's own files. It makes
+// A baseLoader checks the files that extends names. compose-go announces those in the project's own files. That library makes
 // those in other files absolute, but only if no loader accepts the relative path.
 type baseLoader struct {
 	*reader

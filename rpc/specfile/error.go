@@ -68,7 +68,7 @@ func (list *Errors) Add(at Position, err error) bool {
 	return true
 }
 
-// Err returns the mistakes in the order of their lines, or nil if there is none.
+// Err returns the mistakes in the order of their lines, or nil for an empty list.
 func (list Errors) Err() error {
 	if len(list) == 0 {
 		return nil

@@ -26,7 +26,7 @@ type Fleet struct {
 	Notes []string
 }
 
-// Service is a number of VMs with the same spec. Its name is unique only in its fleet.
+// Service is a number of VMs with the same spec. The name is unique only in its fleet.
 type Service struct {
 	VM
 	Annotations map[string]string

@@ -58,7 +58,7 @@ func (c Change) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []stri
 	}
 }
 
-// CheckRollback checks the image and the layer. It returns the earlier spec with the layers of the new one.
+// CheckRollback checks the image and the layer. The result is the earlier spec with the layers of the new one.
 func (c Change) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
 	if c.New.WrittenSpec.GetContainer() == nil || c.Old.Spec.GetImage().GetProgram() == nil || earlier.GetImage().GetProgram() == nil {
 		return earlier

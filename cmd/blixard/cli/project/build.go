@@ -233,7 +233,7 @@ func (r builder) run(ctx context.Context, env []string, args ...string) error {
 	return cmd.Run()
 }
 
-// buildArchive returns the archive of an image. Its bases are built too, because their local tags may be outdated.
+// buildArchive returns the archive of an image. The bases are built too, because their local tags may be outdated.
 func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bool) (*os.File, error) {
 	idFile, archive := filepath.Join(r.dir, "id"), filepath.Join(r.dir, "image.tar")
 	for _, b := range appendWithBases(nil, last) {

@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
-// machine limits a project to its directory and to the paths that the user has named. It records the paths in use.
+// machine limits a project to its directory and to the paths that the user has named, and records the paths in use.
 type machine struct {
 	dir     string
 	allowed []string

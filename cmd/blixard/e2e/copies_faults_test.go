@@ -97,8 +97,9 @@ type database struct {
 	confirmed []string   // the ids of the rows whose commit a client has seen
 }
 
-func startDatabase(t *testing.T, random *rand.Rand) *database {
-	d := &database{random: random, disks: map[*Node]loopDisk{}}
+// startMachines starts three hosts whose power can be cut, without a VM.
+func startMachines(t *testing.T, settings *logv1.Settings, images ...string) *database {
+	d := &database{disks: map[*Node]loopDisk{}}
 	dir := t.TempDir()
 	t.Cleanup(func() { // after the nodes have ended
 		for _, disk := range d.disks {
@@ -111,7 +112,7 @@ func startDatabase(t *testing.T, random *rand.Rand) *database {
 		d.disks[n] = newLoopDisk(t, n.DataDir, "64G")
 		d.prepareBoot(n)
 	}
-	d.startForImages(&logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, "postgres:17")
+	d.startForImages(settings, images...)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, command := range []string{"vm explain db", "volume list", "events", "logs -n 40 db"} {
@@ -123,6 +124,12 @@ func startDatabase(t *testing.T, random *rand.Rand) *database {
 		orPanic(d.Node(1).Local().API.Access.SetUserRole(testContext(t), &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
 	}
 	d.third = d.Node(1)
+	return d
+}
+
+func startDatabase(t *testing.T, random *rand.Rand) *database {
+	d := startMachines(t, &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, "postgres:17")
+	d.random = random
 	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-grace", "2m",
 		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
 		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")

@@ -13,6 +13,7 @@ if [ "$(id -u)" = 0 ]; then
 fi
 
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    [ -z "${POSTGRES_PASSWORD_FILE-}" ] || POSTGRES_PASSWORD=$(<"$POSTGRES_PASSWORD_FILE")
     : "${POSTGRES_PASSWORD:?the database is not initialized, and has no password}"
     # shellcheck disable=SC2086 # the variable has several arguments
     initdb --username=postgres --pwfile=<(printf '%s\n' "$POSTGRES_PASSWORD") ${POSTGRES_INITDB_ARGS-}

@@ -1,0 +1,3 @@
+FROM scratch
+COPY app version /
+CMD ["/app"]

@@ -13,8 +13,8 @@ import (
 type Service struct {
 	Address netip.Addr
 	Network string
-	// Waits is set if no replica takes connections now, and one will soon. Hosts then drop a client's first packet,
-	// which the client repeats. Otherwise they refuse a connection that no replica takes.
+	// Waits is set if a replica will soon be healthy. Hosts then drop the first packet of a connection that no
+	// replica takes, and the client repeats it. Otherwise they refuse such a connection.
 	Waits bool
 }
 
@@ -165,25 +165,31 @@ func (t *Table) planService(members []Member) (plan servicePlan) {
 			if !own.IsValid() || own.BitLen() != service.BitLen() {
 				continue
 			}
-			enter := func(f Front, to netip.AddrPort) {
+			enter := func(f Front, to netip.AddrPort, r rank) {
 				if contests[f] == nil {
 					fronts = append(fronts, f)
 				}
 				if c := contests[f]; c == nil || r > c.best {
-					contests[f] = &contest{Service{service, i.Network, r == soon}, r, []netip.AddrPort{to}}
+					contests[f] = &contest{Service{service, i.Network, r == soon || r == unchecked}, r, []netip.AddrPort{to}}
 				} else if r == c.best {
 					c.winners = append(c.winners, to)
 				}
 			}
-			enter(FrontAt(service), netip.AddrPortFrom(own, 0))
+			enter(FrontAt(service), netip.AddrPortFrom(own, 0), r)
+			atPorts := r
+			if r == unchecked { // only other guests may need a replica before it is healthy, for their own start
+				atPorts = soon
+			}
 			for _, f := range forwardsOf(m) {
 				for port := range f.All() {
 					if f.To.Addr() == own && !m.VM.PortsReleased {
-						enter(f.Front(port), f.Target(port))
+						enter(f.Front(port), f.Target(port), atPorts)
 					}
 				}
 			}
-			plan.replicas = append(plan.replicas, Replica{Address: own, Service: service, Local: m.VM.NodeId == t.self, Suspect: t.services.suspect[m.VM.NodeId]})
+			plan.replicas = append(plan.replicas, Replica{
+				Address: own, Service: service, Local: m.VM.NodeId == t.self, Suspect: t.services.suspect[m.VM.NodeId],
+			})
 		}
 	}
 	for _, f := range fronts {

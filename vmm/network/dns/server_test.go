@@ -41,6 +41,8 @@ func testTable() *netplan.Table {
 		e.Service, e.Interfaces[0].ServiceAddress, e.Interfaces[0].ServiceAddress6 = "shop/api", "127.1.0.200", "fd00:1::200"
 		return e
 	}
+	staging := replica("staging-db", 24)
+	staging.Service, staging.Interfaces[0].ServiceAddress, staging.Interfaces[0].Aliases = "staging/db", "127.1.0.201", nil
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
@@ -50,6 +52,7 @@ func testTable() *netplan.Table {
 		Endpoints: []*logv1.Endpoint{
 			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3, "My_db.1", "safe.vault.blixard.internal")), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
 			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)), replica("api", 21), replica("api-2", 22), vm("thief", on("shop", 1, 23, "api")),
+			staging,
 		},
 	})
 	return t
@@ -129,6 +132,7 @@ func TestNames(t *testing.T) {
 		{web, "api", dns.TypeA, "127.1.0.200"},
 		{web, "backend", dns.TypeAAAA, "fd00:1::200"},
 		{web, "api-2", dns.TypeA, "127.1.0.22"},
+		{"127.1.0.24", "db", dns.TypeA, "127.1.0.201"},
 		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
 		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db
 		{web, "db", dns.TypeMX, "NOERROR"},

@@ -66,7 +66,7 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 			continue
 		}
 		listed := map[[2]string]bool{}
-		for _, m := range preferRunning(preferOwners(z.table.MembersNamed(own.Network, label), label)) {
+		for _, m := range z.membersNamed(own.Network, label) {
 			addresses := m.AddressesFor(label)
 			if listed[addresses] {
 				continue
@@ -86,25 +86,26 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 	return nil, exists
 }
 
-// preferOwners leaves out the members that have a label only as an alias, if a VM or a service has it as its name.
-func preferOwners(all []netplan.Member, label string) []netplan.Member {
-	owners := slices.DeleteFunc(slices.Clone(all), func(m netplan.Member) bool {
-		return m.Interface.Detached || !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
-	})
-	if len(owners) == 0 {
-		return all
+// membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
+//   - The name of a VM or a service precedes an alias.
+//   - The client's own fleet precedes the others on a shared network.
+//   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
+func (z zone) membersNamed(network, label string) []netplan.Member {
+	list := z.table.MembersNamed(network, label)
+	fleetOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
+	for _, isWorse := range []func(netplan.Member) bool{
+		func(m netplan.Member) bool { return m.Interface.Detached },
+		func(m netplan.Member) bool {
+			return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
+		},
+		func(m netplan.Member) bool { return fleetOf(m.VM) != fleetOf(z.client) },
+		func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 },
+	} {
+		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
+			list = better
+		}
 	}
-	return owners
-}
-
-// preferRunning leaves out the members that can't answer, unless none can. A stopped VM keeps its addresses, and
-// some programs fail to start without the names in their configuration.
-func preferRunning(all []netplan.Member) []netplan.Member {
-	running := slices.DeleteFunc(slices.Clone(all), func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 || m.Interface.Detached })
-	if len(running) == 0 {
-		return all
-	}
-	return running
+	return list
 }
 
 // contains reports whether only the cluster can have a name.

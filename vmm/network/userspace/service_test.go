@@ -107,6 +107,9 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	for _, c := range open {
 		r.must(echo(c, nil))
 	}
+	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	r.leadsTo(from(client), "a")
+	fail(clients[2:], true)
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_STARTING
 	fail(clients, true)
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN

@@ -143,7 +143,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 // planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
 func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	r := &u.replica
-	if !u.isReplica() || len(u.Want.Spec.Networks) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.readyAt == 0 || u.Seen.Paused && !u.isMigratingOut() {
+	if !u.isReplica() || len(u.Want.Spec.Networks) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !u.isMigratingOut() {
 		return nil, false
 	}
 	limit := int64(u.Want.Spec.StopGraceMs) * milli

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fit"
@@ -39,6 +38,7 @@ type checker struct {
 type stop struct {
 	index   uint64
 	at      int64 // on the clock of the guest's machine
+	wasUp   bool  // the guest may have had clients
 	wasIdle bool  // the agent has reported no connections
 }
 
@@ -90,7 +90,7 @@ func (ck *checker) onEntry(world.EntryApplied) {
 func (ck *checker) noteStops(uid string) {
 	for _, g := range ck.RunningGuests[uid] {
 		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.keepsRunning(g) {
-			ck.stops[g] = &stop{index: ck.Newest.Index, at: g.Machine.BootTime()}
+			ck.stops[g] = &stop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
 		}
 	}
 }
@@ -104,7 +104,8 @@ func (ck *checker) checkAddresses(old, vm *logv1.VM) {
 		for _, other := range append(world.SortedValues(ck.Newest.VMs), old) {
 			for _, o := range other.GetAttachments() {
 				shares := other.Spec.Service == vm.Spec.Service && o.Network == a.Network
-				differs := a.ServiceAddress != "" && o.ServiceAddress != "" && shares != (a.ServiceAddress == o.ServiceAddress && a.ServiceAddress6 == o.ServiceAddress6)
+				differs := a.ServiceAddress != "" && o.ServiceAddress != "" &&
+					shares != (a.ServiceAddress == o.ServiceAddress && a.ServiceAddress6 == o.ServiceAddress6)
 				if differs || a.Address != "" && o.Address != "" && (a.Address == o.ServiceAddress || a.ServiceAddress == o.Address) {
 					ck.FailRun(KeepsAddress, "index %d: %s has {%v}, and %s has or had {%v}", ck.Newest.Index, vm.Name, a, other.Name, o)
 				}
@@ -156,7 +157,7 @@ func (ck *checker) onAction(e world.ActionOrdered) {
 	if _, ordered := newest.OrderedGrace(a.Assignment, a.Instance.Index, dir.RunGeneration); ordered {
 		grace = a.Assignment.PowerOrder.GetStopGraceMs()
 	}
-	wasUp := g.Ready && s.at-g.ReadyAt > int64(4*time.Second) && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
+	wasUp := s.wasUp && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
 	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.Networks) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
 		return
 	}
@@ -180,7 +181,8 @@ func (ck *checker) onAction(e world.ActionOrdered) {
 func Mismatches(w *world.World, m *world.Machine) (why []string) {
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
 		runs := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(g *world.Guest) bool { return g.Listens() && !g.Paused })
-		works := runs && vm.Status.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY && vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
+		works := runs && vm.Status.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY &&
+			vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
 		for _, a := range vm.Attachments {
 			if a.ServiceAddress == "" || vm.Placement != nil && !fit.Responds(w.Newest.Nodes[vm.Placement.NodeId]) ||
 				works && vm.Status.GetBoot().GetState() == logv1.BootState_BOOT_STATE_BOOTING {

@@ -1,0 +1,81 @@
+package vmm
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// replicaRig returns a running replica whose first inspection is pending.
+func replicaRig(t *testing.T, ports ...*logv1.PortForward) *rig {
+	r := runningRig(t)
+	r.Want.Spec.Service, r.Want.Spec.Networks, r.Want.Interfaces = "web", []*logv1.Interface{{Ports: ports}}, []*logv1.InterfaceConfig{{}}
+	r.wantOrders(Probe)
+	return r
+}
+
+func (r *rig) reportSockets(connections int, listening ...uint16) {
+	r.finishWith(Probe, Done{Sockets: Sockets{listening, connections}})
+}
+
+func (r *rig) wantReplica(state string) {
+	r.t.Helper()
+	wantEqual(r.t, r.Observation().Replica.String(), "REPLICA_STATE_"+state)
+}
+
+func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
+	r := replicaRig(t, &logv1.PortForward{GuestPort: 80})
+	r.wantReplica("STARTING")
+	r.reportSockets(0, 22)
+	r.wantOrdersAfter(inspectInterval, Probe)
+	r.wantReplica("UNCHECKED")
+	r.reportSockets(0, 22, 80)
+	r.wantNoMoreOrders()
+	r.wantReplica("SERVING")
+}
+
+func TestReplicaWithoutPortsWaitsLongerIfItHadOne(t *testing.T) {
+	for hadListened, wait := range map[bool]int64{false: listenWait, true: repeatedListenWait} {
+		r := replicaRig(t)
+		if hadListened {
+			r.reportSockets(0, 80)
+			r.endGuest(&Exit{Reason: "Interrupted"})
+			r.wantOrders(Start)
+			r.bootGuest()
+			r.wantOrders(Probe)
+		}
+		r.reportSockets(0)
+		r.now += wait - 1
+		r.wantOrders(Probe)
+		r.wantReplica("STARTING")
+		r.wantOrdersAfter(1)
+		r.wantReplica("PORTLESS")
+	}
+}
+
+func TestReplicaIsWithdrawnBeforeEachStop(t *testing.T) {
+	runCases(t, map[string]func(*rig){
+		"stop": (*rig).stopVM, "restart": (*rig).restartVM, "deletion": (*rig).deleteVM, "shutdown": func(r *rig) { r.shutdownAt = r.now },
+	}, func(t *testing.T, order func(*rig)) {
+		r := replicaRig(t)
+		r.reportSockets(0, 80)
+		order(r)
+		r.wantOrders()
+		r.wantReplica("WITHDRAWN")
+		r.ConfirmWithdrawal(r.now, r.now-1) // of an earlier withdrawal
+		r.wantNoOrdersFor(second)
+		r.ConfirmWithdrawal(r.now, r.now)
+		for _, connections := range []int{1, 0} {
+			r.wantOrdersAfter(inspectInterval, Probe)
+			r.reportSockets(connections, 80)
+		}
+		r.wantOrders(Stop)
+	})
+}
+
+func TestGracePeriodEndsWithdrawal(t *testing.T) {
+	r := replicaRig(t)
+	r.stopVM()
+	r.wantOrdersAfter(grace, Stop)
+	r.wantOrdersAfter(grace, Kill)
+}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
@@ -24,6 +25,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -379,6 +381,10 @@ func drillDrain(w *env, r *rand.Rand) {
 		vm := n.VMs[move.Vm]
 		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
 		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
+		if first && !leaves && strings.HasSuffix(move.Message, text.Sentence(text.AwaitsStandIn.With())) {
+			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return services.HasStandIn(n, vm) })
+			break
+		}
 		if first && (leaves != next || move.Step == logv1.DrainStep_DRAIN_STEP_STOPPING && !vm.Placement.Held) {
 			w.FailRun(drainAsPlanned, "the dry run has %v, and the placement is %v", move, vm.GetPlacement())
 		}

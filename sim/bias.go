@@ -44,6 +44,8 @@ func drawBias(c *Config) {
 		Containers(c)
 	} else if i < all*3/5 {
 		Copies(c)
+	} else if i < all*3/4 {
+		Deploys(c)
 	}
 }
 
@@ -321,6 +323,15 @@ func Containers(c *Config) {
 	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
 	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
+}
+
+// Deploys has two users deploy one fleet among the faults of the seed. Some deploys are killed, and some lose their lock.
+func Deploys(c *Config) {
+	c.useImageVMs()
+	m := c.Mix
+	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
+	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 5*time.Minute, false
+	m.Every, m.Longest = max(m.Every, 15*time.Second), min(m.Longest, 30*time.Second)
 }
 
 // Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/deployer"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/mirrors"
@@ -85,6 +86,7 @@ func (s *Simulation) runSafetyPhase() {
 	s.Phase, s.foundedAt = world.Safety, s.Now
 	s.TraceText(nil, "faults begin")
 	s.Clients.Start()
+	deployer.Start(s.World, s.Clients)
 	s.Checkers.StartWatcher()
 	s.Faults.Start()
 	mix := s.config.Mix

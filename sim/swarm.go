@@ -21,7 +21,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
-	"copies": copiesProfile, "voting": votingProfile,
+	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile,
 }
 
 const standardProfile = "swarm"
@@ -176,6 +176,14 @@ func copiesProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "copies"
 	Copies(&c)
+	return c
+}
+
+// deploysProfile is a swarm in which users deploy a fleet.
+func deploysProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "deploys"
+	Deploys(&c)
 	return c
 }
 

@@ -122,7 +122,7 @@ func (ck *disksChecker) onAdoption(w *env, e mirrors.DiskAdopted) {
 // onRestore resets the expectations for a VM to those of a restored backup. Disks that were added
 // since are left behind.
 func (ck *disksChecker) onRestore(vm *logv1.VM) {
-	ck.revived[vm.Uid], ck.deleted[vm.Uid] = ck.deleted[vm.Uid], vm.Deleting
+	ck.revived[vm.Uid], ck.deleted[vm.Uid] = ck.deleted[vm.Uid], vm.Deleting && !vm.KeepDisks
 	for _, d := range vm.Disks {
 		ck.known[d.Uid], ck.written[d.Uid] = true, d.Made || d.WrittenBy != nil
 		if key := vm.Uid + "/" + d.Name; ck.revived[vm.Uid] && !ck.written[d.Uid] && !ck.wrote[key].machine.HasDisk(vm.Uid, d) {
@@ -250,12 +250,13 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 		}
 	}
 	for _, c := range n.ChangedVMs {
-		if c.New.GetDeleting() {
+		if c.New.GetDeleting() && !c.New.KeepDisks {
 			ck.deleted[c.New.Uid] = true
 		}
 		if c.Old != nil && c.Old.Uid != c.New.GetUid() {
-			ck.deleted[c.Old.Uid] = true
-			checkDisksDeleted(w, c.Old)
+			if ck.deleted[c.Old.Uid] = !c.Old.KeepDisks; !c.Old.KeepDisks {
+				checkDisksDeleted(w, c.Old)
+			}
 			continue
 		}
 		for _, d := range c.Old.GetSpec().GetImage().GetDisks() {

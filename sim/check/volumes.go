@@ -235,7 +235,7 @@ func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *log
 		for _, h := range c.Old.Volumes {
 			temporary := c.Old.Spec.DeleteAfterEnd && strings.HasPrefix(h.Uid, c.Old.Uid+".")
 			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Volume == h.Volume })
-			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) {
+			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) && !(isOwn && c.Old.KeepDisks) {
 				ck.deleted[h.Uid] = true
 			}
 		}

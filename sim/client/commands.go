@@ -78,6 +78,7 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 		cmd = op.sessionCommand()
 	case Explore:
 		cmd.Op, cmd.Tags = op.Command.Op, op.Command.Tags
+		cmd.IfUid, cmd.IfRevision, cmd.IfSession = op.Command.IfUid, op.Command.IfRevision, op.Command.IfSession
 	case Access:
 		cmd.Op, cmd.Credential = op.Command.Op, op.Command.Credential
 	case Announce:

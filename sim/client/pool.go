@@ -137,6 +137,11 @@ func (p *Pool) Operator(m *world.Machine) *Operator { return p.operators[m] }
 // Begin starts an operation on a new client. If done is set, it is called when the operation ends.
 func (p *Pool) Begin(op *Operation, done func(*Operation)) { p.newClient(false).beginOp(op, done) }
 
+// NewCaller returns Begin for one client of another package. A transcript lacks its operations, which follow from the seed.
+func (p *Pool) NewCaller(number int, name string) func(*Operation, func(*Operation)) {
+	return p.namedClient(-len(p.w.Machines)-5000-2*number, name).beginOp
+}
+
 // RefreshRevision gives the client of Do the newest revision, as each blixard command reads it first.
 func (p *Pool) RefreshRevision() {
 	p.admin.revision, p.admin.revisionTime = p.w.Newest.Index, revisionStamp{}

@@ -1,0 +1,136 @@
+package deployer
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rollout"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about deploys.
+const (
+	NoMix      = "two deploys of a fleet don't mix"
+	OneAtATime = "a deploy stops a healthy replica only when those that it has restarted are healthy"
+	KeepsData  = "a deploy deletes or rolls back no data unless its user asks"
+	Complete   = "after a successful deploy, the fleet is as its source describes"
+	Undone     = "a failed deploy returns the VMs without data to an earlier version"
+)
+
+// Checker follows the changes of deploys in the log. The zero value is ready.
+type Checker struct {
+	session uint64 // of the newest change
+	// By uid: the last restart after which a replica has not been healthy yet, and the entry since which it is healthy.
+	restarts     map[string]restart
+	healthySince map[string]uint64
+}
+
+// restart is the start that a deploy has ended.
+type restart struct {
+	attempt     uint32
+	incarnation uint64
+}
+
+func startOf(vm *logv1.VM) restart {
+	return restart{vm.Status.GetAttempt(), vm.Placement.GetIncarnation().GetIndex()}
+}
+
+// Load forgets the restarts, after entries that the checker has not seen.
+func (ck *Checker) Load(*cluster.State) { ck.restarts = nil }
+
+// CheckEntry checks the newest entry, and reports whether a deploy has sent it. cmd is its accepted command, or nil.
+func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
+	n, session := &w.Newest, cmd.GetIfSession()
+	if ck.restarts == nil {
+		ck.restarts, ck.healthySince = map[string]restart{}, map[string]uint64{}
+	}
+	if session != 0 && session < ck.session {
+		w.FailRun(NoMix, "index %d: the deploy %d changes the fleet after the deploy %d has done so", n.Index, session, ck.session)
+	}
+	ck.session = max(ck.session, session)
+	for _, c := range n.ChangedVMs {
+		vm := c.New
+		if serviceOf(vm) != Web {
+			continue
+		}
+		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name || cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
+			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
+				ck.checkOthers(w, vm)
+			}
+			ck.restarts[vm.Uid] = startOf(vm)
+		}
+		ended, isRestarted := ck.restarts[vm.Uid]
+		if !isHealthy(vm) || isRestarted && ended == startOf(vm) {
+			delete(ck.healthySince, vm.Uid)
+		} else if delete(ck.restarts, vm.Uid); ck.healthySince[vm.Uid] == 0 {
+			ck.healthySince[vm.Uid] = n.Index
+		}
+	}
+	return session != 0
+}
+
+func isHealthy(vm *logv1.VM) bool {
+	return vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Health == logv1.HealthState_HEALTH_STATE_HEALTHY
+}
+
+func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM) {
+	for _, other := range world.SortedValues(w.Newest.VMs) {
+		if _, waits := ck.restarts[other.Uid]; waits && other.Uid != vm.Uid && !other.Deleting {
+			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart", w.Newest.Index, vm.Name, other.Name)
+		}
+	}
+}
+
+// checkRequest compares a change with what its user has allowed.
+func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
+	deletion, rolledBack := cmd.GetDeleteVm(), view.VM(cmd.GetRollbackVm().GetName())
+	if !d.Options.DeleteData && (cmd.GetDeleteVolume() != nil || deletion.GetVolumes() || deletion.GetName() == Nix && !deletion.KeepDisks) {
+		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.session)
+	}
+	if !d.Options.Rollback && rolledBack != nil && serviceOf(rolledBack) != Web {
+		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.session, rolledBack.Name)
+	}
+}
+
+// isAbandoned reports whether an event tells the user that the rollback of a VM has failed.
+func isAbandoned(e rollout.Event) bool { return strings.HasPrefix(e.Text, "is not back") }
+
+// checkResult compares the state at the end of a rollout with its source, unless the deploy has lost its lock.
+func (d *Deploy) checkResult(view *cluster.State) {
+	w := d.user.w
+	if view.Session(d.session) == nil {
+		return
+	}
+	if d.Failure != nil {
+		for _, c := range d.plan.Changes() {
+			vm, wasGood := view.VM(c.Name), c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
+			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback {
+				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.session, vm.Name)
+			}
+		}
+		return
+	}
+	again, err := d.Plan(view)
+	if err != nil || len(again.Setup) > 0 || slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
+		return c.Create || c.Delete || c.Pending || c.Update && len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes) // new hosts change the defaults
+	}) {
+		w.FailRun(Complete, "a repetition of the deploy %d would change the fleet (%v)", d.session, err)
+	}
+	if d.Options.Rollback {
+		return
+	}
+	versions, missing := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}, 1+int(d.Replicas)+min(d.Nix, 1)
+	view.VMs("", func(vm *logv1.VM) bool {
+		if service := serviceOf(vm); service != "" && (service != Nix || d.Nix != 0 || d.Options.Prune || d.Options.Down) {
+			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion {
+				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.session, d.Source, vm.Name, versionOf(vm.Spec))
+			}
+		}
+		return true
+	})
+	if missing != 0 && !d.Options.Down {
+		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.session, d.Source, missing)
+	}
+}

@@ -1,0 +1,58 @@
+package mutants
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/core/rollout"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/sim/fault"
+)
+
+var rolloutBugs = []Mutant{
+	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{deployer.NoMix}, Harder: sim.Deploys},
+	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
+	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{deployer.OneAtATime}, Story: releaseVersions},
+	{Name: "HealthIsNotAwaited", What: "a running replica counts as healthy", Caught: []string{deployer.OneAtATime, deployer.Complete}, Story: releaseVersions},
+	{Name: "FailureIsNotUndone", What: "a failed deploy rolls nothing back", Caught: []string{deployer.Undone}, Story: releaseVersions},
+	{Name: "DataAreRolledBack", What: "a failed deploy rolls a database back", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
+	{Name: "SurplusReplicaStays", What: "a lower number of replicas deletes none", Caught: []string{deployer.Complete}, Story: releaseVersions},
+	{Name: "DownDeletesVolumes", What: "--down deletes volumes without --volumes", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
+	{
+		Name: "LostHostDeletesKeptDisks", What: "a host that returns deletes the disks that a deploy has kept", Caught: []string{keepsBytes},
+		Story: releaseVersions, Config: sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+}
+
+func awaitDeploy(s *sim.Story, u *deployer.User, d *deployer.Deploy) {
+	u.Begin(d)
+	s.Until("the deploy ends", 10*time.Minute, func() bool { return d.Ended })
+}
+
+// A fleet gets good and broken versions, and is deleted while the host of its NixOS VM is off.
+func releaseVersions(s *sim.Story) {
+	u := deployer.NewUser(s.World, s.Clients, 0)
+	for _, source := range []deployer.Source{
+		{Replicas: 3, Nix: 1}, {Replicas: 3, Web: 1}, {Replicas: 3, Web: deployer.BrokenVersion}, {Replicas: 2}, {Replicas: 2, DB: deployer.BrokenVersion},
+	} {
+		awaitDeploy(s, u, &deployer.Deploy{Source: source})
+	}
+	_, host := s.AwaitRunning(deployer.Nix)
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: 10 * time.Minute})
+	s.Wait(3 * time.Minute)
+	awaitDeploy(s, u, &deployer.Deploy{Options: rollout.Options{Down: true}})
+	s.Heal()
+	s.CheckEnd()
+}
+
+// The machine of one user sleeps before it adds a replica. Another user deploys meanwhile.
+func deployWakesUp(s *sim.Story) {
+	first, second := deployer.NewUser(s.World, s.Clients, 0), deployer.NewUser(s.World, s.Clients, 1)
+	awaitDeploy(s, first, &deployer.Deploy{Source: deployer.Source{Replicas: 1}})
+	first.Begin(&deployer.Deploy{Source: deployer.Source{Replicas: 2}, StallAt: 1})
+	s.Wait(30 * time.Second)
+	awaitDeploy(s, second, &deployer.Deploy{Source: deployer.Source{Replicas: 1, Web: 1}})
+	s.Wait(time.Minute)
+	s.CheckEnd()
+}

@@ -71,7 +71,11 @@ func (s *schedule) awaitStarting() {
 }
 
 // isStaged reports whether a VM gets its spec before any VM restarts, because its host must build it.
-func (c *Change) isStaged() bool { return isNix(c.Spec) && c.Update && c.target == 0 }
+// Ports and networks change at once, so a VM with other ones gets its spec when its turn comes.
+func (c *Change) isStaged() bool {
+	return isNix(c.Spec) && c.Update && c.target == 0 &&
+		slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) })
+}
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {
@@ -136,6 +140,7 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 		}
 		s.add(batch, awaitSettled)
 		s.add(filter(batch, func(c *Change) bool { return !c.isStaged() }), submit)
+		s.add(filter(batch, func(c *Change) bool { return isNix(c.Spec) && c.Update && !c.isStaged() }), awaitBuilt)
 		s.add(batch, restart, awaitUp, awaitStable)
 		previous = batch
 	}

@@ -207,7 +207,7 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 	}
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
-	if c.Spec.Service == "" && (g.Replicas != nil || c.Spec.GetImage() != nil) {
+	if c.Spec.Service == "" && (c.Name != g.Name || g.Replicas != nil || c.Spec.GetImage() != nil) {
 		if c.Spec.Service = g.Name; p.Fleet.Name != "" {
 			c.Spec.Service = p.Fleet.Name + "/" + g.Name
 		}
@@ -284,6 +284,9 @@ func (p *Plan) compare(c *Change) {
 		c.Restart = running == nil || beginsCopies || !proto.Equal(bootedPart(running), bootedPart(c.Spec))
 	default: // a host neither checks nor moves a VM that runs an earlier generation
 		c.Restart = c.Update || vm.Status.Generation != vm.Generation
+		if c.Pending && (hasFailed(vm) || vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY) {
+			c.Restart = true // the cause may be another service, which this deploy corrects
+		}
 	}
 	c.Restart = c.Restart || shouldRun(vm) && hasFailed(vm) && vm.Status.Finished
 }
@@ -324,7 +327,8 @@ func differing(prefix string, old, wanted map[string]string) (mask []string) {
 // version proves itself where a failure costs least: VMs of an earlier deploy, then new VMs, then restarts.
 func (p *Plan) planDependencies() error {
 	rank := func(g *Group) int {
-		return slices.Index([]bool{g.has(func(c *Change) bool { return c.Pending && c.Down }), !g.has(func(c *Change) bool { return c.Restart }), true}, true)
+		isBroken, isUpdated := g.has(func(c *Change) bool { return c.Pending && c.Down }), g.has(func(c *Change) bool { return c.Update })
+		return slices.Index([]bool{isBroken && isUpdated, isBroken, !g.has(func(c *Change) bool { return c.Restart }), true}, true)
 	}
 	rest := slices.SortedStableFunc(slices.Values(p.Groups), func(a, b *Group) int { return rank(a) - rank(b) })
 	for order := 1; len(rest) > 0; order++ {

@@ -74,7 +74,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	switch {
 	case isNix(c.Spec) && from != nil && !hasRunNew && started != 0:
 		return r.unstageVM(c, from.Spec, prior)
-	case c.isStaged() && v.submitted && !v.restarted && started != 0 && started <= c.Before.Generation:
+	case isNix(c.Spec) && c.Update && v.submitted && !v.restarted && started != 0 && started <= c.Before.Generation:
 		r.offerRollback(c, from)
 		earlier := RecordOf(c.Before.Annotations)
 		earlier.Pending = v.changed.Generation + 1

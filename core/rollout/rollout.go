@@ -204,7 +204,7 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		return true, nil
 	case len(units) > 0 && t.isInRelease() && !o.NoBootCheck && !o.AllowFailedUnits:
 		return problem("has booted, but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
-	case hasEnded && !t.group.Job && !isNix(t.Spec) && (v.seen.EffectiveSpec.GetHealth() != nil || t.Restart && isRunning(t.Before)):
+	case hasEnded && !t.group.Job && !isNix(t.Spec) && (v.seen.Spec.Health.GetCommand() != nil || t.Restart && isRunning(t.Before)):
 		return problem("has ended, and is not restarted", st.Message)
 	case hasEnded:
 	case t.group.Job:

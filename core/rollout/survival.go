@@ -89,7 +89,7 @@ func (p *Plan) noteSurvival() {
 	groups := filter(p.Groups, func(g *Group) bool { return g.Spec != nil && g.has(func(c *Change) bool { return !c.Delete }) })
 	servers := len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetServer() }))
 	if len(groups) > 0 && (servers < quorumMachines || p.countHosts(nil) < 2) {
-		p.Notes = append(p.Notes, "No service would survive the loss of each host: that needs three servers and a second host.")
+		p.Notes = append(p.Notes, "No service would survive the loss of its host: that needs three servers and two hosts.")
 		return
 	}
 	for _, g := range groups {

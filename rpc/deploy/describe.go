@@ -46,7 +46,10 @@ func describeResource(req proto.Message) *blixardv1.DeployItem {
 		}
 	}
 	if v, ok := req.(interface{ GetSpec() *blixardv1.VolumeSpec }); ok && v.GetSpec().GetSizeBytes() > 0 {
-		item.Differences = []string{fmt.Sprintf("%.4g GiB", float64(v.GetSpec().SizeBytes)/(1<<30))}
+		mib := v.GetSpec().SizeBytes >> 20
+		if item.Differences = []string{fmt.Sprint(mib, " MiB")}; mib%1024 == 0 {
+			item.Differences[0] = fmt.Sprint(mib/1024, " GiB")
+		}
 	} else if item.State == "removed" {
 		item.Effect = "delete"
 	}

@@ -115,7 +115,7 @@ func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source,
 		return err
 	}
 	if !c.DryRun && text.Changes && c.usesServices() {
-		if err := src.provide(s, plan); err != nil {
+		if err := c.provide(s, src, plan); err != nil {
 			return err
 		}
 		// The new images may declare volumes, and the cluster may have changed during the question and the builds.

@@ -164,7 +164,7 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 		if err := project.Resolve(s, p, existing); err != nil {
 			return err
 		}
-		if err := c.refreshImages(s, p); err != nil {
+		if err := project.Provide(s, c.withMovingImages(*p, true), c.Pull); err != nil {
 			return err
 		}
 		src.fleet = deploy.FleetOf(p)
@@ -176,19 +176,19 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 	return nil
 }
 
-// refreshImages pulls and builds the images whose names may now stand for other content, so that the plan shows that.
-func (c *DeployCmd) refreshImages(s *session.Session, p *specfile.Fleet) error {
-	moving := *p
-	moving.Services = slices.DeleteFunc(slices.Clone(p.Services), func(service *specfile.Service) bool {
-		return !c.Pull && service.Pull != blixardv1.PullPolicy_PULL_POLICY_ALWAYS && (service.Build == nil || !service.Build.Always)
+// withMovingImages returns the part of a fleet whose images may have other content under the same name, or else the rest.
+// The former are pulled and built before the plan, so that it shows the difference.
+func (c *DeployCmd) withMovingImages(p specfile.Fleet, moving bool) *specfile.Fleet {
+	p.Services = slices.DeleteFunc(slices.Clone(p.Services), func(service *specfile.Service) bool {
+		return moving != (c.Pull || service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS)
 	})
-	return project.Provide(s, &moving, c.Pull)
+	return &p
 }
 
 // provide gives the cluster the images, files and builds of a plan.
-func (src *source) provide(s *session.Session, plan *rollout.Plan) error {
+func (c *DeployCmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
 	if src.project != nil {
-		return project.Provide(s, src.project, false)
+		return project.Provide(s, c.withMovingImages(*src.project, false), false)
 	}
 	for _, g := range plan.Groups {
 		if src.nix != nil && slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.Build }) {

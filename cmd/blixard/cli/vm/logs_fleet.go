@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -45,7 +46,7 @@ func (c *LogsCmd) showFleet(s *session.Session) error {
 	if !c.Follow {
 		return s.ForEachName(session.Names(vms), show)
 	}
-	s.SuspendTimeout()
+	s.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
 	var followed sync.Map // by uid
 	for {
 		for _, vm := range vms {

@@ -33,6 +33,14 @@ type nixCluster struct {
 
 func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster {
 	t.Helper()
+	c, nixOptions := newNixCluster(t)
+	c.Cluster = startCluster(t, n, append([]func(*options){nixOptions}, change...)...)
+	return c
+}
+
+// newNixCluster returns a store without a cluster, and the options for its nodes.
+func newNixCluster(t *testing.T) (*nixCluster, func(*options)) {
+	t.Helper()
 	nix := realNix(t)
 	if nix == "" {
 		nix, _ = exec.LookPath("nix")
@@ -49,12 +57,10 @@ func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster 
 			return nil
 		})
 	})
-	nixOptions := func(o *options) {
+	return c, func(o *options) {
 		o.flags = func(i int) []string { return []string{"--nix", c.wrapNix(t, i)} }
 		o.change = func(_ int, n *Node) { n.Env = append(n.Env, c.nixEnv()...) }
 	}
-	c.Cluster = startCluster(t, n, append([]func(*options){nixOptions}, change...)...)
-	return c
 }
 
 // wrapNix writes wrappers that log the Nix calls of node i, and returns the path of the one for nix.

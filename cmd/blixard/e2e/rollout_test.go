@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -33,7 +36,7 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	writeWorkers(t, dir, "one", 2)
 	c.Fails(failure.ExitWouldChange, nil, "deploy", dir, "--dry-run", "--exit-code")
 	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", dir)
-	c.mustPrint([]string{`"changes": false`, `"name": "web-2"`}, "deploy", dir, "--dry-run", "--exit-code", "-o", "json")
+	c.Prints([]string{`"changes": false`, `"name": "web-2"`}, "deploy", dir, "--dry-run", "--exit-code", "-o", "json")
 	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--fleet", "shop")
 
 	writeWorkers(t, dir, "bad", 2)
@@ -47,6 +50,38 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	c.expectOutput(`^$`, "volume", "list", "-o", "name")
 }
 
+func TestRolloutWithoutItsLockChangesNothing(t *testing.T) {
+	t.Parallel()
+	api, ctx := startCluster(t, 1).Client().API, testContext(t)
+	id := orPanic(api.Session.CreateSession(ctx, &blixardv1.CreateSessionRequest{Lock: "fleet/shop"})).Id
+	orPanic(api.Volume.CreateVolume(client.IfSession(ctx, id), &blixardv1.CreateVolumeRequest{Name: "a", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}))
+	orPanic(api.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id}))
+	if _, err := api.Volume.DeleteVolume(client.IfSession(ctx, id), &blixardv1.DeleteVolumeRequest{Name: "a"}); err == nil {
+		t.Error("the cluster accepts a change after the end of its session")
+	}
+	orPanic(api.Volume.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: "a"}))
+}
+
+func TestRolloutPrefetchReachesHostWithoutVM(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, file := startCluster(t, 1), t.TempDir()+"/kernel"
+	host := c.Add("--role", "host").Start().Await()
+	host.Join(c.Node(1))
+	putFile(t, file, "a new kernel")
+	api := c.Node(1).Local().API.Image
+	c.Must("--server", c.Node(1).Address, "image", "push", file)
+	image := orPanic(api.ListImages(testContext(t), &blixardv1.ListImagesRequest{})).Images[0]
+	isOnHost := func() bool { return orPanic(runTool("find", host.DataDir, "-name", "*"+image.Uid+"*")) != "" }
+	before, stream := isOnHost(), orPanic(api.PrefetchImage(testContext(t), &blixardv1.PrefetchImageRequest{Name: image.Uid, Node: host.Name}))
+	defer stream.Close()
+	for stream.Receive() {
+	}
+	if before || stream.Err() != nil || !isOnHost() {
+		t.Errorf("the host has the image before: %t, and after: %t (%v)", before, isOnHost(), stream.Err())
+	}
+}
+
 func TestRolloutsExcludeEachOther(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -56,7 +91,9 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	c.Must("deploy", dir)
 	c.Must("deploy", blog)
 	c.expectOutput(`^blog-web-1\n$`, "ps", "-q", "--fleet", "blog")
-	follower := c.Command(testContext(t), "logs", "-f", "--fleet", "shop", "--timeout", "10m")
+	following, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
+	defer cancel()
+	follower := c.Command(following, "logs", "-f", "--fleet", "shop")
 	lines := bufio.NewScanner(orPanic(follower.StdoutPipe()))
 	orPanic(0, follower.Start())
 

@@ -330,7 +330,7 @@ func Deploys(c *Config) {
 	c.useImageVMs()
 	m := c.Mix
 	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
-	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 5*time.Minute, false
+	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 4*time.Minute, false
 	m.Every, m.Longest = max(m.Every, 15*time.Second), min(m.Longest, 30*time.Second)
 }
 

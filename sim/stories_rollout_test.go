@@ -7,10 +7,12 @@ import (
 
 	"github.com/blixard/blixard/core/rollout"
 	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Each deploy is killed before its first change, then before its second, and so on. Its repetition has the same result.
 func TestRolloutIsCompletedAfterEachInterruption(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	for at, killed := 1, true; killed; at++ {
 		killed = false

@@ -30,6 +30,7 @@ type volumesChecker struct {
 	wrote        map[string]uint64      // the newest data of each volume, by uid
 	completeCopy map[string]uint64      // by uid: the newest migration that completed a copy
 	deleted      map[string]bool        // uids of volumes that their users have deleted
+	withoutDisks map[string]bool        // uids of VMs that were deleted with keep_disks
 	withVolumes  map[string]bool        // uids of VMs that were deleted with --volumes
 	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
 
@@ -56,6 +57,7 @@ func newVolumesChecker() volumesChecker {
 	return volumesChecker{
 		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
 		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, unbound: map[string]bool{}, survivors: map[string]uint64{},
+		withoutDisks: map[string]bool{},
 	}
 }
 
@@ -229,6 +231,9 @@ func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *log
 		if op := accepted.GetDeleteVm(); op.GetVolumes() && op.Name == c.Name {
 			ck.withVolumes[c.Old.GetUid()] = true
 		}
+		if c.New.GetKeepDisks() {
+			ck.withoutDisks[c.New.Uid] = true
+		}
 		if c.Old == nil || c.New.GetUid() == c.Old.Uid {
 			continue
 		}
@@ -400,6 +405,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			continue
 		}
 		for _, is := range world.SortedValues(m.Volumes) {
+			if w.volumes.withoutDisks[is.Name[strings.LastIndex(is.Name, ".")+1:]] {
+				continue // the name of an own volume ends with the uid of its VM
+			}
 			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
 				continue // a recovery leaves the copies behind that may be newer
 			}

@@ -44,7 +44,8 @@ func newSpec(version int) *blixardv1.VMSpec {
 		Source:   &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: images[version%2], SizeBytes: 256 << 20}},
 		Priority: int32(version), MemoryBytes: 128 << 20, StopGrace: second,
 		Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: fleetName}}},
-		Health:     &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}}, Interval: second, Timeout: second},
+		Health: &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}},
+			Interval: durationpb.New(3 * time.Second), Timeout: second},
 	}
 }
 

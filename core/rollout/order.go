@@ -40,6 +40,8 @@ type task struct {
 	request proto.Message
 	// optional means that a failure is only reported.
 	optional bool
+	// overtakes is set for the check of a replica that restarts later. If that is down, it restarts in the place of this one.
+	overtakes *Change
 }
 
 // schedule is a list of tasks under construction.
@@ -136,7 +138,12 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 		}
 		if previous != nil && g.Update.DelayMs > 0 {
 			s.add(batch[:1], pause)
-			s.add(previous, awaitUp)
+		}
+		// Another replica must be up now, and not only at the time of the plan or of its own restart.
+		if last := restarts[len(restarts)-1]; previous != nil {
+			s.add(append(restarts[:1:1], previous...), awaitUp)
+		} else if len(batch) < len(restarts) && !batch[0].Down && !g.Job && !g.has((*Change).isStaged) {
+			s.tasks = append(s.tasks, task{verb: awaitUp, Change: last, overtakes: batch[0]})
 		}
 		s.add(batch, awaitSettled)
 		s.add(filter(batch, func(c *Change) bool { return !c.isStaged() }), submit)

@@ -223,6 +223,7 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 	if err := p.planMounts(c); err != nil {
 		return nil, err
 	}
+	p.warnOfSharing(c)
 	if p.setSurvival(c); !c.Create {
 		p.compare(c)
 	}

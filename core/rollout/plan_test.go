@@ -112,8 +112,19 @@ func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 	if c.expect(shop(web, db), Options{}, "").HasChanges() {
 		t.Error("a second deploy has changes")
 	}
-	named(c.VMs, "web-3").Status.InService = false
 	web.Spec.Vcpus = 2
+	early, _ := NewPlan(shop(web, db), &c.Cluster, Options{})
+	named(c.VMs, "web-3").Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+	for r, res := New(early), (Result{}); ; {
+		req := r.Next(res).Request
+		if update, ok := req.(*blixardv1.UpdateVMRequest); ok {
+			if update.Name != "web-3" {
+				t.Error("a replica that has failed since the plan is not the first")
+			}
+			break
+		}
+		res.VM, _ = c.apply(req)
+	}
 	if p, _ := NewPlan(shop(web, db), &c.Cluster, Options{}); p.Submissions()[0].Name != "web-3" {
 		t.Error("the replica that is down is not the first")
 	}
@@ -134,6 +145,14 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	c.expect(f, Options{}, "-db -db-2")
 	*db.Replicas = 2
 	c.expect(f, Options{}, "+db-1 +db-2 up:db-1 up:db-2")
+	if p, _ := NewPlan(shop(service("db", "d:1", "data")), &c.Cluster, Options{}); len(p.Warnings) > 0 {
+		t.Errorf("the first replica loses its volume: %q", p.Warnings)
+	}
+	moved := service("db", "d:1", "data")
+	moved.Spec.Volumes[0].Volume = "empty"
+	if p, _ := NewPlan(shop(moved), &c.Cluster, Options{}); len(p.Warnings) != 1 {
+		t.Errorf("the warnings for another volume at the same path: %q", p.Warnings)
+	}
 	c.expect(shop(service("renamed", "d:1", "data")), Options{Prune: true}, "-db-1 +renamed up:renamed -db-2")
 }
 
@@ -156,7 +175,10 @@ func TestRolloutChangesOnlyItsFleet(t *testing.T) {
 	blog.Name = "blog"
 	c.refuses(blog, "belongs to the fleet shop")
 	blog.Volumes[0].External = true
-	c.expect(blog, ann, "+blog-web up:blog-web")
+	if got := fmt.Sprint(c.expect(blog, ann, "+blog-web up:blog-web").Warnings); !strings.Contains(got, "volume data of the fleet shop") ||
+		!strings.Contains(got, "In the network default, the name web") {
+		t.Errorf("the warnings: %s", got)
+	}
 	for owner, want := range map[Owner]int{ann.Owner: 0, {"bob", "/a"}: 1, {"ann", "/b"}: 1} {
 		if p, _ := NewPlan(shop(), &c.Cluster, Options{Owner: owner, Down: true}); len(p.Warnings) != want {
 			t.Errorf("%v gets the warnings %q", owner, p.Warnings)

@@ -13,6 +13,14 @@ const outputBytes = 16 << 10
 // fail handles the failure of a task. The first one replaces the remaining tasks by those of the recovery.
 func (r *Rollout) fail(t task, err *Error) {
 	switch {
+	case t.overtakes != nil:
+		swapped := map[*Change]*Change{t.Change: t.overtakes, t.overtakes: t.Change}
+		for i := 0; r.tasks[i].verb != commit; i++ {
+			if other := swapped[r.tasks[i].Change]; other != nil {
+				r.tasks[i].Change = other
+			}
+		}
+		return
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)
 		return

@@ -123,8 +123,7 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 	case v.External:
 	case other != "" && other != p.Fleet.Name:
 		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the fleet %s", name, other)
-	case other == "":
-		p.Notes = append(p.Notes, "No deploy has created the volume "+name+", so it counts as external.")
+	case other == "": // counts as external
 	case spec.GetSizeBytes() != 0 && spec.SizeBytes < old.Spec.SizeBytes:
 		return refuse(fmt.Sprintf("use at least %d MiB", old.Spec.SizeBytes>>20), "the volume %s can't become smaller", name)
 	default:
@@ -245,9 +244,7 @@ func (p *Plan) planCleanup() {
 	}
 	var networks, secrets []string
 	for _, s := range slices.Concat(current, earlier) {
-		for _, i := range s.GetInterfaces() {
-			networks = append(networks, i.GetNetwork())
-		}
+		networks = append(networks, networksOf(s)...)
 		for _, m := range s.GetSecrets() {
 			secrets = append(secrets, m.Secret)
 		}

@@ -114,7 +114,7 @@ func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source,
 	if err != nil {
 		return err
 	}
-	if !c.DryRun && text.Changes && c.usesServices() {
+	if !c.DryRun && (text.Changes || c.refreshedLater(src) != nil) && c.usesServices() {
 		if err := c.provide(s, src, plan); err != nil {
 			return err
 		}
@@ -145,7 +145,8 @@ func (c *DeployCmd) propose(s *session.Session, src *source, confirmed *blixardv
 		fmt.Fprintln(textOutput(s), "The plan, now that the cluster has all images:")
 	}
 	c.printPlan(textOutput(s), src, text)
-	if err = firstObstacle(plan); err == nil && text.Changes && !c.DryRun && (confirmed == nil || !slices.Equal(text.Warnings, confirmed.Warnings)) {
+	acts := !c.DryRun && (text.Changes || c.refreshedLater(src) != nil)
+	if err = firstObstacle(plan); err == nil && acts && (confirmed == nil || !slices.Equal(text.Warnings, confirmed.Warnings)) {
 		err = confirm(s, text)
 	}
 	return plan, text, err

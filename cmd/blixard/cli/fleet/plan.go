@@ -34,6 +34,9 @@ func (c *DeployCmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixa
 	if src.project != nil && c.usesServices() {
 		text.Paths, text.Notes = src.project.Paths, append(text.Notes, src.project.Notes...)
 	}
+	for _, name := range c.refreshedLater(src) {
+		text.Notes = append(text.Notes, "Each deploy pulls or builds the image of "+name+" again, and updates the service if the image differs.")
+	}
 	return p, text, nil
 }
 

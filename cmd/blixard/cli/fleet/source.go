@@ -164,8 +164,10 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 		if err := project.Resolve(s, p, existing); err != nil {
 			return err
 		}
-		if err := project.Provide(s, c.withMovingImages(*p, true), c.Pull); err != nil {
-			return err
+		if c.Pull { // the plan must show a moved tag
+			if err := project.Provide(s, p, true); err != nil {
+				return err
+			}
 		}
 		src.fleet = deploy.FleetOf(p)
 	}
@@ -176,19 +178,23 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 	return nil
 }
 
-// withMovingImages returns the part of a fleet whose images may have other content under the same name, or else the rest.
-// The former are pulled and built before the plan, so that it shows the difference.
-func (c *DeployCmd) withMovingImages(p specfile.Fleet, moving bool) *specfile.Fleet {
-	p.Services = slices.DeleteFunc(slices.Clone(p.Services), func(service *specfile.Service) bool {
-		return moving != (c.Pull || service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS)
-	})
-	return &p
+// refreshedLater returns the services whose source has each deploy pull or build their images. That needs the user's answer.
+func (c *DeployCmd) refreshedLater(src *source) (names []string) {
+	if src.project == nil || c.Pull || !c.usesServices() {
+		return nil
+	}
+	for _, service := range src.project.Services {
+		if service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
+			names = append(names, service.Name)
+		}
+	}
+	return names
 }
 
 // provide gives the cluster the images, files and builds of a plan.
 func (c *DeployCmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
-	if src.project != nil {
-		return project.Provide(s, c.withMovingImages(*src.project, false), false)
+	if src.project != nil && !c.Pull {
+		return project.Provide(s, src.project, false)
 	}
 	for _, g := range plan.Groups {
 		if src.nix != nil && slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.Build }) {

@@ -305,7 +305,7 @@ func (s *State) Disposals(node uint64, found []*logv1.FoundVM) (list []*logv1.Di
 func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 	vm := s.VMByUID(f.Uid)
 	switch {
-	case getRecord[*logv1.Disposal](s, keptPrefix+f.Uid) != nil:
+	case vm.GetKeepDisks(), vm == nil && mayHaveKeptDisks(s, f.Uid):
 		return &logv1.Disposal{}
 	case vm == nil:
 		return &logv1.Disposal{All: s.isKnownUID(f.Uid)}

@@ -74,8 +74,6 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		m = &logv1.History{}
 	case hostKeyPrefix:
 		m = &logv1.HostKey{}
-	case keptPrefix:
-		m = &logv1.Disposal{}
 	case kernelsKey + "/":
 		m = &logv1.GuestKernels{}
 	case metaKey + "/":

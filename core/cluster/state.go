@@ -124,7 +124,6 @@ const (
 	floorPrefix    = "f/"
 	historyPrefix  = "h/"
 	hostKeyPrefix  = "i/"
-	keptPrefix     = "kept/"
 	kernelsKey     = "k"
 	metaKey        = "m"
 	networkPrefix  = "w/"

@@ -155,9 +155,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
-	if vm.KeepDisks = op.KeepDisks; vm.KeepDisks { // a lost host may ask about the files at any later time
-		tx.putRecord(keptPrefix+vm.Uid, &logv1.Disposal{Uid: vm.Uid})
-	}
+	vm.KeepDisks = op.KeepDisks
 	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
@@ -187,7 +185,7 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm)})
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm), NodeId: owndisk.Keeper(vm)})
 	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 

@@ -69,7 +69,7 @@ func (p *Plan) warnOfSharing(c *Change) {
 		if vm.Spec.Service == c.Spec.Service && !slices.Contains([]string{"", old.GetService()}, c.Spec.Service) {
 			addOnce(&p.Warnings, "The VM %s is not part of the fleet, and gets requests for %s as one of its replicas.", vm.Name, service)
 		} else if shared := find(joined, func(name string) bool { return slices.Contains(networksOf(vm.Spec), name) }); shared != "" {
-			addOnce(&p.Warnings, "In the network %s, the name %s would lead to this fleet and to the VM %s.", shared, label, vm.Name)
+			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this fleet and to the VM %s.", shared, label, vm.Name)
 		}
 	}
 }

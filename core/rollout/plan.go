@@ -485,7 +485,8 @@ func (p *Plan) Request(c *Change) proto.Message {
 		}
 		return req
 	case c.target != 0:
-		return &blixardv1.RollbackVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Generation: c.target, Restart: c.Restart, Annotations: annotations}
+		return &blixardv1.RollbackVMRequest{
+			Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Generation: c.target, Restart: c.Restart, Annotations: annotations}
 	}
 	req := &blixardv1.UpdateVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Annotations: annotations, UpdateMask: recordMask()}
 	if c.Update {

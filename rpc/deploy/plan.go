@@ -25,7 +25,8 @@ func FleetOf(f *specfile.Fleet) *rollout.Fleet {
 			Name: s.Name, Spec: s.Spec, Labels: s.Labels, Annotations: s.Annotations, Replicas: s.Replicas,
 			Position: specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
 			Update: rollout.UpdateConfig{
-				Parallelism: u.Parallelism, DelayMs: u.Delay.Milliseconds(), MonitorMs: u.Monitor.Milliseconds(), NoRollback: u.NoRollback, StartFirst: u.StartFirst},
+				Parallelism: u.Parallelism, DelayMs: u.Delay.Milliseconds(), MonitorMs: u.Monitor.Milliseconds(),
+				NoRollback: u.NoRollback, StartFirst: u.StartFirst},
 		}
 		for _, d := range s.DependsOn {
 			service.DependsOn = append(service.DependsOn,
@@ -87,8 +88,8 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 		return api.Network.ListNetworks(ctx, &blixardv1.ListNetworksRequest{PageToken: token})
 	})
 	secrets, err := api.Secret.ListSecrets(ctx, &blixardv1.ListSecretsRequest{})
-	return &rollout.Cluster{VMs: vms.Vms, Nodes: nodes.GetNodes(), Volumes: volumes.GetVolumes(), Networks: networks.GetNetworks(), Secrets: secrets.GetSecrets()},
-		cmp.Or(nodesErr, volumesErr, networksErr, err)
+	return &rollout.Cluster{VMs: vms.Vms, Nodes: nodes.GetNodes(), Volumes: volumes.GetVolumes(),
+		Networks: networks.GetNetworks(), Secrets: secrets.GetSecrets()}, cmp.Or(nodesErr, volumesErr, networksErr, err)
 }
 
 func readDetails(ctx context.Context, api client.API, f *rollout.Fleet, c *rollout.Cluster) error {

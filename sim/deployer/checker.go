@@ -55,7 +55,8 @@ func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
 		if serviceOf(vm) != Web {
 			continue
 		}
-		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name || cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
+		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name ||
+			cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
 			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
 				ck.checkOthers(w, vm)
 			}

@@ -84,7 +84,8 @@ func missingImages(view *cluster.State) (ops []*client.Operation) {
 	}
 	for _, name := range images {
 		if view.Image(name) == nil {
-			add := &logv1.AddContainerOp{Digest: announce(name).Digest, Container: &logv1.ContainerConfig{References: []string{name}, Command: []string{"/app"}}}
+			add := &logv1.AddContainerOp{Digest: announce(name).Digest,
+				Container: &logv1.ContainerConfig{References: []string{name}, Command: []string{"/app"}}}
 			ops = append(ops, client.NewOperation(add))
 		}
 	}

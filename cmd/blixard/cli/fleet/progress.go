@@ -86,7 +86,8 @@ func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
 	for _, g := range p.plan.Groups {
 		for _, c := range g.VMs {
-			if c.Name == wait.GetName() && (g.Job || c.Create && c.Spec.GetImage() == nil || p.condition == session.VMBuilt || p.condition == session.VMCopied) {
+			if c.Name == wait.GetName() && (g.Job || c.Create && c.Spec.GetImage() == nil ||
+				p.condition == session.VMBuilt || p.condition == session.VMCopied) {
 				limit += session.BuildTimeout
 			} else if c.Name == wait.GetName() {
 				limit += time.Duration(g.Update.MonitorMs) * time.Millisecond

@@ -122,5 +122,6 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: share.Tag, MountPoint: share.MountPoint})
 		fmt.Fprintf(s.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", share.Source, name)
 	}
-	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: d.Spec, UpdateMask: []string{"spec"}})
+	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+		Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: d.Spec, UpdateMask: []string{"spec"}})
 }

@@ -280,7 +280,7 @@ func (p *Plan) compare(c *Change) {
 	case !shouldRun(vm):
 	case !hasStarted: // the VM starts with its newest spec
 		c.Restart = hasFailed(vm) && (!c.Update || vm.Status.Finished)
-	case isNix(c.Spec):
+	case isNix(c.Spec) && c.Spec.Health == nil:
 		beginsCopies := c.Spec.Copies > 1 && running.GetCopies() <= 1 && hasOwnData(c.Spec)
 		c.Restart = running == nil || beginsCopies || !proto.Equal(bootedPart(running), bootedPart(c.Spec))
 	default: // a host neither checks nor moves a VM that runs an earlier generation

@@ -10,6 +10,9 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 )
 
+// earlyFence lets the deletion of a VM end while its host is off.
+var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}}
+
 var rolloutBugs = []Mutant{
 	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{deployer.NoMix}, Harder: sim.Deploys},
 	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
@@ -18,10 +21,10 @@ var rolloutBugs = []Mutant{
 	{Name: "FailureIsNotUndone", What: "a failed deploy rolls nothing back", Caught: []string{deployer.Undone}, Story: releaseVersions},
 	{Name: "DataAreRolledBack", What: "a failed deploy rolls a database back", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
 	{Name: "SurplusReplicaStays", What: "a lower number of replicas deletes none", Caught: []string{deployer.Complete}, Story: releaseVersions},
-	{Name: "DownDeletesVolumes", What: "--down deletes volumes without --volumes", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
+	{Name: "DownDeletesVolumes", What: "--down deletes volumes", Caught: []string{deployer.KeepsData}, Story: releaseVersions, Config: earlyFence},
 	{
 		Name: "LostHostDeletesKeptDisks", What: "a host that returns deletes the disks that a deploy has kept", Caught: []string{keepsBytes},
-		Story: releaseVersions, Config: sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+		Story: releaseVersions, Config: earlyFence,
 	},
 }
 

@@ -38,6 +38,9 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	if hosts := map[*Node]bool{s.HostOf("app-1"): true, s.HostOf("app-2"): true, s.HostOf("app-3"): true}; len(hosts) != 3 {
 		t.Errorf("three replicas are on %d hosts", len(hosts))
 	}
+	if vm, _ := s.VM("app-1"); vm.Status.Replica != logv1.ReplicaState_REPLICA_STATE_SERVING {
+		t.Errorf("app-1 listens, and has the state %v", vm.Status.Replica)
+	}
 	s.expectVersion("1")
 	order := func() error { return s.placeOrder(time.Minute) }
 

@@ -36,10 +36,11 @@ const (
 	dhcpPort, dhcp6Port, firstEphemeralPort = 68, 546, 32768
 )
 
+// readSockets reads the tables of process 1. /proc belongs to the PID namespace of a container, in which the agent has no /proc/self.
 func readSockets(root fs.FS) (s Sockets) {
 	listens, connections := map[uint16]bool{}, map[uint16]int{}
 	for _, name := range []string{"tcp", "tcp6", "udp", "udp6"} {
-		table, _ := fs.ReadFile(root, "proc/net/"+name) // a kernel may lack IPv6
+		table, _ := fs.ReadFile(root, "proc/1/net/"+name) // a kernel may lack IPv6
 		for line := range strings.Lines(string(table)) {
 			switch port, state := parseSocket(line); {
 			case port == 0:

@@ -153,7 +153,7 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 // maxIncludes also ends cycles.
 const maxIncludes = 100
 
-// loadModel merges the files of a project with those that they include. compose-go would read the .env files of
+// loadModel merges the files of a project with those that they include. The library would read the .env files of
 // included projects without a hook. So we load these projects, and pass them on as files that the others override.
 func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bool) (mapping, error) {
 	common := func(o *loader.Options) {

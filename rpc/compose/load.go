@@ -229,7 +229,7 @@ func escape(value any) any {
 	return value
 }
 
-// A baseLoader checks the files that extends names. compose-go announces those in the project's own files. That library makes
+// A baseLoader checks the files that extends names. compose-go announces those in the project's own files. The library makes
 // those in other files absolute, but only if no loader accepts the relative path.
 type baseLoader struct {
 	*reader

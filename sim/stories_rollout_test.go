@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// Each deploy is killed before its first change, then before its second, and so on. Its repetition has the same result.
+// Each deploy is killed before its first change, then before its second, and so on. The repetition has the same result.
 func TestRolloutIsCompletedAfterEachInterruption(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

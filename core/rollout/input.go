@@ -115,7 +115,7 @@ type Options struct {
 // Error is the refusal of a plan, or the failure of a rollout.
 type Error struct {
 	What, Why, Next string
-	// Cause is the error of a request. What and Why are empty then.
+	// Cause is the error of a request. The fields What and Why are empty then.
 	Cause error
 }
 

@@ -75,7 +75,7 @@ func (c *Change) Starts() bool { return c.Create || c.Restart }
 
 func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
 
-// NewPlan returns the plan for a fleet. It changes none of its arguments. An error is an [*Error].
+// NewPlan returns the plan for a fleet. The arguments stay unchanged. An error is an [*Error].
 func NewPlan(f *Fleet, cluster *Cluster, o Options) (*Plan, error) {
 	p := &Plan{Fleet: f, Options: o, cluster: cluster, taken: map[string]*blixardv1.VM{}, secrets: map[string]string{}}
 	p.groupVMs()
@@ -470,7 +470,7 @@ func (p *Plan) planRollback() error {
 	return nil
 }
 
-// Request returns the request that gives a VM its new spec or record. It fails if a user has changed the VM since the plan.
+// Request returns the request that gives a VM its new spec or record. The request fails if a user has changed the VM since the plan.
 func (p *Plan) Request(c *Change) proto.Message {
 	r := c.record
 	if r.Pending = c.Before.GetGeneration(); c.Create || c.Update {

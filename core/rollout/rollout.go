@@ -59,7 +59,7 @@ type Rollout struct {
 
 // progress is what a rollout has seen of one VM.
 type progress struct {
-	// changed is the answer to the last own change. Its revision protects the changes of other users. seen may be newer.
+	// changed is the answer to the last own change, whose revision protects the changes of other users. seen may be newer.
 	changed, seen                          *blixardv1.VM
 	submitted, restarted, reverted, isDone bool
 	// The times of the last order, of the first sight of its hypervisor, and since which the start upStart is up.

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
-// Describe returns a plan for people. Its items have no value of a secret or a variable.
+// Describe returns a plan for people. The items have no value of a secret or a variable.
 func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 	out := &blixardv1.DeployPlan{Fleet: p.Fleet.Name, Changes: p.HasChanges(), Notes: slices.Clone(p.Notes), Warnings: p.Warnings}
 	for _, g := range p.Groups {

@@ -84,7 +84,7 @@ func Start(w *world.World, pool *client.Pool) {
 	}
 }
 
-// Begin starts a deploy. It ends at once if another one has the lock.
+// Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
 	d.user, d.Options.BootTimeoutMs = u, 30_000
 	d.send(client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(fleetName)}), func(op *client.Operation) {

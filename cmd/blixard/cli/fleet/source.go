@@ -178,7 +178,7 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 	return nil
 }
 
-// refreshedLater returns the services whose source has each deploy pull or build their images. That needs the user's answer.
+// refreshedLater returns the services whose source has each deploy pull or build their images. The question comes first.
 func (c *DeployCmd) refreshedLater(src *source) (names []string) {
 	if src.project == nil || c.Pull || !c.usesServices() {
 		return nil

@@ -65,7 +65,7 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 
 	lost := s.Named(s.awaitStatus("a current copy", (*blixardv1.VMStatus).GetSurvivesHostLoss).Node)
 	t.Logf("%s loses its power, and %s holds the address:\n%s", lost.Name, s.awaitHolder(floatingAddresses[0]).Name, s.Must("ps"))
-	orderQuickly := func() error { return s.placeOrder(3 * time.Second) }
+	orderQuickly := func() error { return s.placeOrder(5 * time.Second) }
 	askDuring(orderQuickly, func() {
 		time.Sleep(time.Second) // orders are on their way during the cut
 		start := time.Now()

@@ -34,7 +34,7 @@ func main() {
 				http.Error(w, name+": "+err.Error(), http.StatusInternalServerError)
 				return
 			}
-			time.Sleep(300 * time.Millisecond) // so that each stop and each move meets an open request
+			time.Sleep(time.Duration(id%4) * time.Second) // so that each stop and each move meets an open request
 			fmt.Fprintf(w, "%s/%s%s", name, version, rows)
 		})
 	}

@@ -91,7 +91,7 @@ func (u *Unit) planReplica(now int64, c Context) *Action {
 		return nil
 	case r.hadListened:
 		wait = repeatedListenWait
-	case len(u.publishedPorts()) > 0:
+	case len(publishedPorts(u.Want.GetSpec())) > 0:
 		wait = publishedListenWait
 	}
 	if r.listens || u.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
@@ -103,8 +103,8 @@ func (u *Unit) planReplica(now int64, c Context) *Action {
 
 func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING }
 
-func (u *Unit) publishedPorts() (list []*logv1.PortForward) {
-	for _, i := range u.Want.GetSpec().GetNetworks() {
+func publishedPorts(spec *logv1.VMSpec) (list []*logv1.PortForward) {
+	for _, i := range spec.GetNetworks() {
 		list = append(list, i.Ports...)
 	}
 	return list
@@ -133,7 +133,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 	if r.mayListen = len(d.Sockets.Listening) > 0 || failed && !u.isBooting(); u.isBooting() {
 		return
 	}
-	published := u.publishedPorts()
+	published := publishedPorts(u.Want.GetSpec())
 	r.upAt = cmp.Or(r.upAt, now)
 	r.listens = r.listens || slices.ContainsFunc(d.Sockets.Listening, func(port uint16) bool {
 		return len(published) == 0 || slices.ContainsFunc(published, func(p *logv1.PortForward) bool { return uint32(port)-p.GuestPort < max(p.Count, 1) })

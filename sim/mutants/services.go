@@ -21,7 +21,7 @@ var serviceBugs = []Mutant{
 	{Name: "DrainStopsLastReplica", What: "a drain does not wait for another replica", Caught: []string{services.KeepsLast}, Story: restartAndDrainReplica},
 }
 
-// The only replica can't move live. It restarts while the daemon of another host hangs, and then its host is drained.
+// The only replica can't move live. The VM restarts while the daemon of another host hangs, and then its host is drained.
 func restartAndDrainReplica(s *sim.Story) {
 	spec := sim.ReplaceVM()
 	spec.Service, spec.Hypervisor, spec.Source = "web", logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
@@ -33,7 +33,7 @@ func restartAndDrainReplica(s *sim.Story) {
 		s.MustDo(client.Restart, "web", nil)
 	}
 	s.Wait(time.Minute)
-	s.Do(client.NewOperation(&logv1.DrainOp{Name: host.Name}))
+	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
 	s.Until("a stand-in exists", time.Minute, func() bool { return services.HasStandIn(&s.Newest, s.Newest.VMs["web"]) })
 	s.Heal()
 	s.CheckEnd()

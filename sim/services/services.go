@@ -166,7 +166,8 @@ func (ck *checker) onAction(e world.ActionOrdered) {
 	}
 	for _, other := range ck.Machines {
 		node := ck.Newest.Nodes[other.ID]
-		if other.Table == nil || other.Generation != ck.Generation || !fit.Responds(node) || node.Host.HeardRevision >= s.index || node.Host.Shutdown != nil {
+		if other.Table == nil || other.Generation != ck.Generation || !fit.Responds(node) || node.Lost ||
+			node.Host.HeardRevision >= s.index || node.Host.Shutdown != nil {
 			continue
 		}
 		for _, i := range g.Nets {

@@ -233,16 +233,10 @@ func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
 	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.fitsNode(s.vmNeed(vm), n) })
 }
 
-// mayHaveKeptDisks reports whether the tombstone of a VM names a host that keeps its disks, or has expired.
+// mayHaveKeptDisks reports whether a VM was deleted with keep_disks, or its tombstone may have expired.
 func mayHaveKeptDisks(s *State, uid string) bool {
-	kept := s.tombstoneCount >= s.retention.removals
-	ascendRecords(s, removedPrefix, "", func(r *logv1.Removed) bool {
-		if r.Kind == logv1.Kind_KIND_VM && r.Uid == uid {
-			kept = r.NodeId != 0
-		}
-		return true
-	})
-	return kept
+	kept, isKnown := s.idx.DeletedVMs.Get(uid)
+	return kept || !isKnown && s.tombstoneCount >= s.retention.removals
 }
 
 // leaveVolumesBehind drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then

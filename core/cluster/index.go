@@ -64,11 +64,15 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 			s.idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
 		}
 	case *logv1.Removed:
-		if old != nil {
-			s.tombstoneCount--
+		if o, _ := old.(*logv1.Removed); o != nil {
+			if s.tombstoneCount--; o.Kind == logv1.Kind_KIND_VM {
+				s.idx.DeletedVMs.Delete(o.Uid)
+			}
 		}
-		if now != nil {
-			s.tombstoneCount++
+		if n, _ := now.(*logv1.Removed); n != nil {
+			if s.tombstoneCount++; n.Kind == logv1.Kind_KIND_VM {
+				s.idx.DeletedVMs.Set(n.Uid, n.KeptDisks)
+			}
 		}
 	case *logv1.Event:
 		if o, _ := old.(*logv1.Event); o != nil {

@@ -12,6 +12,7 @@ import (
 // The fields are exported because copyTo and the tests visit them by reflection.
 type indexes struct {
 	VMByUID         sortedIndex[string, string]   // VM uid -> name
+	DeletedVMs      sortedIndex[string, bool]     // uid of a VM with a tombstone -> its disks were kept
 	PlacedVMs       sortedIndex[string, struct{}] // node, VM uid
 	Assignments     sortedIndex[string, string]   // node, assignment revision, VM uid -> name
 	PendingVMs      sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host

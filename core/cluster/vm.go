@@ -185,7 +185,8 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm), NodeId: owndisk.Keeper(vm)})
+	kept := vm.KeepDisks && len(vm.Disks) > 0
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm), KeptDisks: kept})
 	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 

@@ -1911,7 +1911,7 @@ type RehearseLossRequest struct {
 	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	// Labels as KEY=VALUE. The nodes that have one of them are lost too.
 	Labels []string `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty"`
-	// Rehearse the loss of each responding node, one at a time.
+	// Rehearse the loss of each node, one at a time. A node that does not respond counts only if a VM waits for it.
 	Each bool `protobuf:"varint,3,opt,name=each,proto3" json:"each,omitempty"`
 	// With each: the nodes with the same value of this label are lost together.
 	EachLabel     string `protobuf:"bytes,4,opt,name=each_label,json=eachLabel,proto3" json:"each_label,omitempty"`

@@ -2012,7 +2012,7 @@ export interface RehearseLossRequest {
   names?: string[];
   /** Labels as KEY=VALUE. The nodes that have one of them are lost too. */
   labels?: string[];
-  /** Rehearse the loss of each responding node, one at a time. */
+  /** Rehearse the loss of each node, one at a time. A node that does not respond counts only if a VM waits for it. */
   each?: boolean;
   /** With each: the nodes with the same value of this label are lost together. */
   eachLabel?: string;

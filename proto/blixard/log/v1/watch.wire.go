@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-330) + uint(330-len(file_blixard_log_v1_watch_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-362) + uint(362-len(file_blixard_log_v1_watch_proto_rawDesc))
 
 func (x *Removed) sizeWire() (n int) {
 	if x == nil {
@@ -31,6 +31,9 @@ func (x *Removed) sizeWire() (n int) {
 	if x.ExitCode != nil {
 		n += 2 + protowire.SizeVarint(uint64(*x.ExitCode))
 	}
+	if x.KeptDisks {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -40,6 +43,10 @@ func (x *Removed) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.KeptDisks {
+		i = putBool(b, i, x.KeptDisks)
+		i = putVarint(b, i, 3288)
+	}
 	if x.ExitCode != nil {
 		i = putVarint(b, i, uint64(*x.ExitCode))
 		i = putVarint(b, i, 3280)

@@ -2052,7 +2052,7 @@ class RehearseLossRequest(TypedDict, total=False):
     names: list[str]
     # Labels as KEY=VALUE. The nodes that have one of them are lost too.
     labels: list[str]
-    # Rehearse the loss of each responding node, one at a time.
+    # Rehearse the loss of each node, one at a time. A node that does not respond counts only if a VM waits for it.
     each: bool
     # With each: the nodes with the same value of this label are lost together.
     eachLabel: str

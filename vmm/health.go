@@ -19,6 +19,7 @@ type health struct {
 	probeID             uint64 // ID of the pending Probe, or 0
 	probedAt            int64  // when that Probe was ordered
 	nextProbeAt         int64  // earliest time of the next Probe
+	bootingAt           int64  // when the guest last could not run the command of the check yet
 	successes, failures uint32 // consecutive results
 }
 
@@ -99,7 +100,7 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 }
 
 func (u *Unit) isInStartPeriod(now int64, h *logv1.Health) bool {
-	return !u.health.everPassed && now-u.readyAt < int64(h.StartPeriodMs)*milli
+	return !u.health.everPassed && now-max(u.readyAt, u.health.bootingAt) < int64(h.StartPeriodMs)*milli
 }
 
 // isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
@@ -114,6 +115,9 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	w.probeID = 0
 	if h == nil || u.Seen.Liveness != Alive || !u.Seen.Ready || u.isMigratingOut() {
 		return
+	}
+	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
+		w.bootingAt = now
 	}
 	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack
 	switch {

@@ -98,6 +98,18 @@ func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 	r.wantOrdersAfter(probeInterval-second+1, Probe)
 }
 
+func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
+	r := adoptedRig(t)
+	h := r.addHealthCheck()
+	h.StartPeriodMs, h.Probe = h.IntervalMs+1, &logv1.Health_Command{Command: &logv1.CommandProbe{}}
+	r.wantOrders()
+	r.wantOrdersAfter(probeInterval, Probe)
+	r.finishWith(Probe, Done{Err: "no agent", Unknown: true})
+	r.wantOrdersAfter(probeInterval, Probe)
+	r.finishOrder(Probe, "refused")
+	r.wantHealth(undecided, "")
+}
+
 func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 	for exit, code := range map[*Exit]int32{powerOff: 1, {Code: 3, Reason: "Exited"}: 3, {Code: 143, Reason: "Crashed"}: 143} {
 		r := probedRig(t)

@@ -186,7 +186,7 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 // replacementDelay returns the time from a loss until other hosts reserve space for its copies, in nanoseconds.
 // The host is suspect after three renewals, and the leader checks the copies once a second.
 func replacementDelay(s *logv1.Settings) int64 {
-	return (3*int64(s.RenewMs)+int64(s.CopyAbsenceMs))*1e6 + 1e9
+	return (3*int64(s.GetRenewMs())+int64(s.GetCopyAbsenceMs()))*1e6 + 1e9
 }
 
 // replaceCopies records the absence of the copies on nodes, and lets its limit pass.

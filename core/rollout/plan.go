@@ -395,6 +395,7 @@ func (p *Plan) planRemovals() error {
 		r := &c.record
 		if !c.Pending {
 			r.Prior, r.FailedUnits = r.Release, c.Before.GetStatus().GetBoot().GetFailedUnits()
+			r.Added = c.Create && c.group.has(func(o *Change) bool { return !o.Create && !(o.Pending && o.record.Created) })
 			if r.From, r.Created = 0, c.Create; c.Update {
 				r.From = c.Before.Generation
 			}
@@ -433,7 +434,7 @@ func competes(a, b *blixardv1.VMSpec) bool {
 // isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
 func (c *Change) isAddedReplica() bool {
 	isNew := func(o *Change) bool { return o.record.Created && o.record.Number == c.record.Number }
-	return isNew(c) && c.group.has(func(o *Change) bool { return !isNew(o) })
+	return c.record.Added && isNew(c) && c.group.has(func(o *Change) bool { return !isNew(o) })
 }
 
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.

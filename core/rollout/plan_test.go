@@ -220,3 +220,33 @@ func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
 		}
 	}
 }
+
+func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
+	c, web := newFake(t, 1), service("web", "w:1")
+	web.Replicas = new(uint32(2))
+	c.expect(shop(web), Options{}, "+data +web-1 +web-2 up:web-1 up:web-2")
+	failed := named(c.VMs, "web-2")
+	record := RecordOf(failed.Annotations)
+	record.Pending = failed.Generation
+	failed.Annotations = record.annotate("shop", nil)
+	web.Spec.Vcpus, *web.Replicas = 2, 3
+	p, _ := NewPlan(shop(web), &c.Cluster, Options{})
+	if added := filter(p.Changes(), (*Change).isAddedReplica); len(added) != 1 || added[0].Name != "web-3" {
+		t.Errorf("a failure would delete %d replicas", len(added))
+	}
+}
+
+func TestRolloutGivesDependencyALimitedHeadStart(t *testing.T) {
+	c, web := newFake(t, 1), service("web", "w:1")
+	web.DependsOn = []Dependency{{Service: "db", Condition: Started}}
+	p, _ := NewPlan(shop(web, service("db", "d:1")), &c.Cluster, Options{})
+	r, res := New(p), Result{}
+	for line := ""; line != "+web" && res.NowMs < 2*headStartMs; res.NowMs += 1000 {
+		if res.VM, line = c.apply(r.Next(res).Request); line == "+db" {
+			res.VM.Status.InService = false
+		}
+	}
+	if res.NowMs < headStartMs || named(c.VMs, "web") == nil {
+		t.Errorf("after %d ms, the cluster has %d VMs", res.NowMs, len(c.VMs))
+	}
+}

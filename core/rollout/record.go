@@ -33,6 +33,8 @@ type Release struct {
 	// Created means that the deploy has created the VM, and Deleted that it has deleted others.
 	Created bool `json:"created,omitzero"`
 	Deleted bool `json:"deleted,omitzero"`
+	// Added means that the deploy has created the VM for an older service. A rollback deletes such a VM.
+	Added bool `json:"added,omitzero"`
 }
 
 // Record is what deploys store on a VM. Other resources have only an Owner.

@@ -34,8 +34,12 @@ func (r *Rollout) fail(t task, err *Error) {
 	s := &schedule{}
 	if t.verb == awaitStarted || t.verb == awaitUp || t.verb == awaitStable {
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
-		err.Next = fmt.Sprintf("correct the source, and deploy again; 'blixard vm logs %s' shows all output; --skip %s deploys the others",
-			t.Name, t.group.Name)
+		if err.Next = "correct the source, and deploy again"; !t.isAddedReplica() {
+			err.Next += fmt.Sprintf("; 'blixard vm logs %s' shows all output", t.Name)
+		}
+		if len(r.plan.Groups) > 1 {
+			err.Next += fmt.Sprintf("; --skip %s deploys the others", t.group.Name)
+		}
 	}
 	if !r.committed && !r.plan.Options.Rollback {
 		changed := filter(r.plan.Submissions(), func(c *Change) bool { return r.vms[c].submitted || c.Pending })

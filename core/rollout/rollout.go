@@ -14,7 +14,9 @@ import (
 const (
 	// defaultMonitorMs is how long a program without a health check must run before it counts as up.
 	defaultMonitorMs = 3000
-	pollMs           = 200
+	// headStartMs limits the wait for a dependency that only has to start. Its health may depend on the waiting service.
+	headStartMs = 15_000
+	pollMs      = 200
 )
 
 // Step is what the caller does next: report the events, wait for PauseMs, and send the request.
@@ -200,8 +202,9 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 	units := filter(st.Boot.GetFailedUnits(), func(unit string) bool { return !slices.Contains(t.record.FailedUnits, unit) })
 	hasEnded := st.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
 	switch {
-	case t.verb == awaitStarted:
-		return true, nil
+	case t.verb == awaitStarted: // the program of an image starts some time after its hypervisor
+		v.runsMs = cmp.Or(v.runsMs, &res.NowMs)
+		return t.Spec.GetImage() == nil || !isRunning(v.seen) || isServing(v.seen) || res.NowMs-*v.runsMs >= headStartMs, nil
 	case len(units) > 0 && t.isInRelease() && !o.NoBootCheck && !o.AllowFailedUnits:
 		return problem("has booted, but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
 	case hasEnded && !t.group.Job && !isNix(t.Spec) && (v.seen.Spec.Health.GetCommand() != nil || t.Restart && isRunning(t.Before)):

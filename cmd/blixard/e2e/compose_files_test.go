@@ -249,3 +249,26 @@ func TestAwesomeCompose(t *testing.T) {
 		c.expectOutput(`^$`, "image", "list", "-o", "name")
 	}
 }
+
+func TestComposeFollowsProfilesEnvFilesAndMovedTags(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	registry, c, dir := startRegistry(t), upForImages(t, 1, longLease), t.TempDir()+"/shop"
+	release := func(version string) string {
+		return registry.Add("shop:1", idleImage(v1.Config{Env: []string{"V=" + version}}))
+	}
+	putFile(t, dir+"/compose.yaml", `services: {web: {image: $IMAGE, profiles: [extra], mem_limit: 32m, stop_signal: KILL, pull_policy: "${PULL:-missing}"}}`)
+	putFile(t, dir+"/prod.env", "IMAGE="+release("1"))
+	deploy := func(want string, flags ...string) {
+		t.Helper()
+		c.Must(append([]string{"deploy", dir, "--profile", "extra", "--env-file", dir + "/prod.env"}, flags...)...)
+		c.expectOutput("^"+want+"\n$", "exec", "web", "sh", "-c", "echo $V")
+	}
+	deploy("1")
+	release("2")
+	deploy("1")
+	deploy("2", "--pull")
+	deploy("1", "--rollback")
+	putFile(t, dir+"/prod.env", "PULL=always\nIMAGE="+release("3"))
+	deploy("3")
+}

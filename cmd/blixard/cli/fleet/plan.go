@@ -85,6 +85,9 @@ func (c *DeployCmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPl
 	for line := range strings.Lines(text.String()) {
 		fmt.Fprintln(w, strings.TrimRight(line, " \n"))
 	}
+	if c.Down && len(plan.Items) == 0 {
+		fmt.Fprintf(w, "The cluster has no fleet %q.\n", src.fleet.Name)
+	}
 	if !plan.Changes {
 		fmt.Fprintln(w, "Nothing to change.")
 	}

@@ -58,6 +58,8 @@ func (c *DeployCmd) findFiles() ([]string, error) {
 		return c.File, nil
 	case err != nil && strings.Contains(dir, ":"):
 		return nil, nil
+	case err != nil && (dir == "down" || dir == "rollback"):
+		return nil, failure.Usagef("there is no directory %s: use 'blixard deploy --%[1]s'", dir)
 	case err != nil:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "cannot deploy " + dir, Why: err.Error(),
 			Next: "name a directory, a file, or a remote flake such as github:OWNER/NAME"}

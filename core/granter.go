@@ -37,6 +37,8 @@ func (s *server) handleSync(m *logv1.Sync) {
 		}
 		if n.Host.BootId == m.BootId {
 			v.ownerSyncAt, v.routedRevision = l.now.Boot, m.RoutedRevision
+		} else if len(l.survivorsOf(n, m)) > 0 {
+			v.ownerSyncAt = l.now.Boot
 		}
 		if n.Host.BootId == m.BootId || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			v.lastSyncAt = l.now.Boot
@@ -180,7 +182,11 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		if m.Facts != nil {
 			why = cmp.Or(text.Sentence(l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds())), why)
 		}
-		l.answerSync(m, &logv1.Grant{Refusal: why})
+		g := &logv1.Grant{Refusal: why}
+		if h.Off && h.BootId != m.BootId { // the fence waits for their end
+			g.Disposals = l.survivorsOf(n, m)
+		}
+		l.answerSync(m, g)
 	case h.BootId != m.BootId:
 		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
 			"If both machines are running, one is a clone"})
@@ -215,6 +221,17 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 func (l *leader) straysOf(n *logv1.Node, alive []*logv1.AliveVM) (list []*logv1.Disposal) {
 	for _, a := range alive {
 		if l.state.Meta().OldOff && !n.Host.Unsearched && !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
+			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
+		}
+	}
+	return list
+}
+
+// survivorsOf returns the live VMs from before a restore that are placed on a host. The machine may have rebooted
+// after the backup and started them, so a confirmation that the recorded boot is off does not cover them.
+func (l *leader) survivorsOf(n *logv1.Node, m *logv1.Sync) (list []*logv1.Disposal) {
+	for _, a := range m.Alive {
+		if a.Incarnation.GetGeneration() < l.state.Meta().Generation && l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
 			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
 		}
 	}

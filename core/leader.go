@@ -35,7 +35,7 @@ type leader struct {
 // election.
 type hostView struct {
 	lastSyncAt         int64 // last Sync, ignoring other boots while the epoch is active
-	ownerSyncAt        int64 // last Sync of the boot that owns the epoch
+	ownerSyncAt        int64 // last Sync of the boot that owns the epoch, or that runs its VMs
 	anySyncAt          int64 // last Sync of any boot
 	hasAliveVMs        bool  // the host has reported aliveVMs since the restore
 	aliveVMs           []*logv1.AliveVM

@@ -109,6 +109,25 @@ func migrateAfterBackup(s *sim.Story) {
 	}
 }
 
+// A host without hardware ids reboots after the backup, and its VM continues through the restore.
+func confirmBootOfBackup(s *sim.Story) {
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Cordon, "n2", nil)
+	spec := sim.ReplaceVM()
+	spec.LeaseMs = 90_000
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+	s.RestoreAfter(func() {
+		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+		s.Wait(3 * time.Minute)
+		s.AwaitRunning("a")
+	})
+	s.Until("the cluster settles", time.Minute, func() bool { return s.Newest.Meta != nil && !s.Newest.Meta.Unsettled })
+	s.Wait(30 * time.Second)
+	s.MustDo(client.ConfirmOff, host.NodeName, nil)
+	s.CheckEnd()
+}
+
 // A volume is first used after the backup, by a VM that its owner creates again. The volume's host reports late.
 func volumeUsedAfterBackup(s *sim.Story) {
 	s.UploadImage()

@@ -321,6 +321,11 @@ var hostBugs = []Mutant{
 		Caught: []string{keepsBytes}, Harder: sim.Disasters,
 	},
 	{
+		Name: "OffReleasesSurvivor", What: "the confirmation for the boot in a backup releases a VM of a later boot",
+		Caught: []string{placed}, Story: confirmBootOfBackup,
+		Config: sim.Config{Seed: 2, Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 90_000, MaxVmLeaseMs: 90_000}},
+	},
+	{
 		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
 		Caught: []string{newestBytes, keepsBytes, atRest}, Story: migrateAfterBackup,
 		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},

@@ -186,6 +186,10 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 		}
 	}
 	for _, vm := range placed {
+		if n.Drain.StopLocal && owndisk.WaitsForHost(vm) && service.ReliefFor(vm, otherReplicas(tx.State, vm)).Await != "" {
+			left++
+			continue
+		}
 		switch tx.drainStep(n, tx.VM(vm.Name), n.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			tx.holdStopped(n, vm)

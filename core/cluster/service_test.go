@@ -95,6 +95,18 @@ func TestDrainWaitsForAnotherReplica(t *testing.T) {
 	s.wantVM("web-2", fields{"Placement.Leaving": true})
 }
 
+func TestDrainStopsLocalReplicaAfterAnotherHasStarted(t *testing.T) {
+	s, spec := newScene(t, "ant", "bee"), edited(replicaSpec("web"), fields{"OnHostLoss": logv1.OnHostLoss_ON_HOST_LOSS_WAIT})
+	s.addVM("web-1", spec)
+	s.addVM("web-2", replicaSpec("web"))
+	s.observe("web-1", asServing)
+	s.accept(updateCmd("web-1", edited(spec, fields{"Priority": 1})))
+	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	s.wantVM("web-1", fields{"Placement.Held": false})
+	s.observe("web-2", asServing)
+	s.wantVM("web-1", fields{"Placement.Held": true})
+}
+
 func TestDrainStartsStandInForOnlyReplica(t *testing.T) {
 	s := drainReplicas(t, "web")
 	wantEqual(t, s.Meta().PlaceMore, true)

@@ -158,8 +158,12 @@ type contest struct {
 func (t *Table) planService(members []Member) (plan servicePlan) {
 	var fronts []Front
 	contests := map[Front]*contest{}
+	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM.Uid != members[0].VM.Uid })
 	for _, m := range members {
 		i, r := m.Interface, t.services.rankOf(m.VM)
+		if r == unchecked && hasSeveral { // only a single VM can be reached before it is healthy, like a container
+			r = soon
+		}
 		for _, texts := range [][2]string{{i.Address, i.ServiceAddress}, {i.Address6, i.ServiceAddress6}} {
 			own, service := parseAddress(texts[0]), parseAddress(texts[1])
 			if !own.IsValid() || own.BitLen() != service.BitLen() {

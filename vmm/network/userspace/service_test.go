@@ -108,6 +108,8 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 		r.must(echo(c, nil))
 	}
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	fail(clients, true)
+	b.row.Service, b.row.Interfaces[0].ServiceAddress, b.row.Interfaces[0].ServiceAddress6 = "", "", ""
 	r.leadsTo(from(client), "a")
 	fail(clients[2:], true)
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_STARTING

@@ -47,7 +47,7 @@ func (c *LogsCmd) showFleet(s *session.Session) error {
 		return s.ForEachName(session.Names(vms), show)
 	}
 	s.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
-	var followed sync.Map // by uid
+	var followed sync.Map           // by uid
 	for {
 		for _, vm := range vms {
 			if vm.Status.StartCount == 0 || vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {

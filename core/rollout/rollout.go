@@ -14,7 +14,7 @@ import (
 const (
 	// defaultMonitorMs is how long a program without a health check must run before it counts as up.
 	defaultMonitorMs = 3000
-	// headStartMs limits the wait for a dependency that only has to start. Its health may depend on the waiting service.
+	// headStartMs limits the wait for a dependency that only has to start. The dependency may need the waiting service.
 	headStartMs = 15_000
 	pollMs      = 200
 )

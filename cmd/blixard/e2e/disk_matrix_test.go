@@ -132,7 +132,8 @@ var harmless = map[string]string{
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
-	"disk list": "reads", "image push": "adds an artifact", "image list": "reads",
+	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
+	"disk list":  "reads", "image push": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"doctor": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
@@ -162,7 +163,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares", "secrets",
+	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
 }
 
 func TestDiskMatrix(t *testing.T) {

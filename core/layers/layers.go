@@ -35,7 +35,7 @@ func ImageOf(spec *logv1.VMSpec) string {
 // newNumber returns a number that no layer of the VM has had. The VM may have come from another cluster.
 func (c Change) newNumber() uint64 {
 	was := programOf(c.Old.Spec)
-	return max(uint64(c.Meta.Generation)<<40|c.Meta.Applied, slices.Max(append([]uint64{was.Layer}, was.KeptLayers...))+1)
+	return max(c.Meta.Generation<<40|c.Meta.Applied, slices.Max(append([]uint64{was.Layer}, was.KeptLayers...))+1)
 }
 
 // works reports whether the newest spec of a VM is a success: its program is running and healthy, or has ended with 0.

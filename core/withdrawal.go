@@ -16,7 +16,7 @@ const withdrawalSyncInterval = 200 * milli
 // noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
 func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
 	if slices.ContainsFunc(change.GetEndpoints(), func(e *logv1.Endpoint) bool {
-		return e.Service != "" && e.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+		return e.GetService() != "" && e.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
 	}) {
 		h.network.awaitedRevision = change.Revision
 	}

@@ -135,10 +135,10 @@ func TestComposeGrowsFromOneMachineToThree(t *testing.T) {
   migrate: {image: "debian:12", command: "true", mem_limit: 64m}
   app:
     image: debian:12
-    command: sh -c 'cat /run/secrets/key | tee -a /work/log >>/cache/log; exec sleep 10000'
+    command: sh -c 'cat /run/secrets/key | tee -a /notes/log >>/cache/log; exec sleep 10000'
     init: true
     mem_limit: 64m
-    volumes: [./work:/work, /cache]
+    volumes: [./notes:/notes, /cache]
     secrets: [key]
     depends_on: {migrate: {condition: service_completed_successfully}}
 secrets: {key: {file: key.txt}}
@@ -157,9 +157,9 @@ secrets: {key: {file: key.txt}}
 	c.AwaitReady()
 	putFile(t, dir+"/key.txt", "b")
 	c.mustPrint([]string{"app would not survive the loss of its host", "blixard vm unshare app"}, "deploy", dir)
-	c.awaitOutput(`^abab$`, "exec", "app", "cat", "/work/log", "/cache/log")
+	c.awaitOutput(`^abab$`, "exec", "app", "cat", "/notes/log", "/cache/log")
 	c.Must("vm", "unshare", "app")
-	c.awaitOutput(`^abb$`, "exec", "app", "cat", "/work/log")
+	c.awaitOutput(`^abb$`, "exec", "app", "cat", "/notes/log")
 	c.Fails(failure.ExitConflict, []string{"live share"}, "deploy", dir, "--rollback")
 	c.mustPrint([]string{"app survives the loss of a host: its data have 2 copies"}, "deploy", dir)
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
@@ -169,8 +169,8 @@ secrets: {key: {file: key.txt}}
 	c.mustPrint([]string{"network shop_default removed"}, "deploy", dir, "--down")
 	c.expectOutput(`^$`, "secret", "list", "-o", "name")
 	c.Must("deploy", dir)
-	c.awaitOutput(`^abbbbabbbb$`, "exec", "app", "cat", "/work/log", "/cache/log")
-	if log := orPanic(os.ReadFile(dir + "/work/log")); string(log) != "ab" {
+	c.awaitOutput(`^abbbbabbbb$`, "exec", "app", "cat", "/notes/log", "/cache/log")
+	if log := orPanic(os.ReadFile(dir + "/notes/log")); string(log) != "ab" {
 		t.Errorf("the local directory has %q", log)
 	}
 }

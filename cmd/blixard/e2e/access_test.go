@@ -252,7 +252,7 @@ func TestStrangersGetNothing(t *testing.T) {
 
 func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, longLease)
+	c := startCluster(t, 1)
 	host := c.Add("--role", "host", "--label", "zone=b").Start()
 	host.Join(c.Node(1))
 	c.AwaitReady()
@@ -354,7 +354,7 @@ func TestEditorPullsNothingFromTheLoopbackOfAServer(t *testing.T) {
 func TestEditorLabelsNoVMThatReachesItsHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 1, longLease)
+	c := startCluster(t, 1)
 	c.Must(createTicker("web")...)
 	editor := laptop(t, "BLIXARD_TOKEN="+c.Must("token", "create", "ci", "--role", "editor"))
 	editor.Fails(failure.ExitDenied, []string{"reach-host"}, "vm", "update", "web", "--label", "junk=yes")

@@ -11,7 +11,7 @@ import (
 
 func TestServersMoveAndCopyIsRefused(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	host := c.Add("--role", "host").Start()
 	host.Join(c.Node(1))
 	c.AwaitReady()

@@ -71,7 +71,7 @@ var _ = documented("backup.md", "Nightly backups", func(p *page) {
 		}
 	}
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
-	c := upForImages(t, 1, longLease)
+	c := upForImages(t, 1)
 	r := installRecipe(t, c)
 	r.mustShell(r.consoles[0])
 	if res := r.mustShell("systemd-analyze verify etc/systemd/system/blixard-backup.*"); strings.Contains(res.err, "blixard-backup") {
@@ -115,7 +115,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
-	c := upForImages(t, 2, longLease)
+	c := upForImages(t, 2)
 	c.Must("node", "cordon", "n1")
 	c.Must("run", "-d", "--name", "db", image, "sh", "-c", "while sleep 1; do date >>/srv/log && sync || exit; done")
 	c.Must("node", "uncordon", "n1")
@@ -174,7 +174,7 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 2, longLease)
+	c := startCluster(t, 2)
 	c.Must(pushGuest(c)("web", "--copies", "2", "--disk", "name=own,size=8", "--cmdline", "blixard.note=own")...)
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
@@ -189,7 +189,7 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 
 // A restored VM gets the copies of its backup, as far as the cluster has hosts for them.
 func TestRestoredVMGetsItsCopies(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	source, file := filepath.Join(t.TempDir(), "source"), filepath.Join(t.TempDir(), "backup")
 	putFile(t, source, "content")
 	c.Must("image", "push", source, "source")
@@ -207,7 +207,7 @@ func TestRestoredVMGetsItsCopies(t *testing.T) {
 		return len(v.GetVolumes()) == 2 && len(v.CopyNodes) == 1 && v.Status.Attempt == 1
 	})
 
-	if r := startCluster(t, 1, longLease).Run("--timeout", "120s", "vm", "restore", file); r.code != 0 || !strings.Contains(r.err, "asks for 3 copies") {
+	if r := startCluster(t, 1).Run("--timeout", "120s", "vm", "restore", file); r.code != 0 || !strings.Contains(r.err, "asks for 3 copies") {
 		t.Errorf("on one machine: %v", r)
 	}
 }

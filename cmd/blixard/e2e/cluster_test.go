@@ -35,21 +35,17 @@ type Cluster struct {
 
 // options configure a test cluster.
 type options struct {
-	settings *logv1.Settings
+	settings *logv1.Settings      // by default, a lease that outlasts the restart of a daemon on a busy machine
 	flags    func(i int) []string // flags for node i, counted from 1
 	network  *network
 	change   func(i int, n *Node) // called before the node starts
 }
 
-// shortLease returns settings with which a lost host is noticed within seconds. The kill time keeps
-// its default, because tests don't make kills faster.
-func shortLease() *logv1.Settings {
-	return &logv1.Settings{LeaseMs: 3000, RenewMs: 600}
+// shortLease is for tests that wait for the end of a lease. A daemon that restarts on a busy machine misses it.
+// The kill time keeps its default, because tests don't make kills faster.
+func shortLease(o *options) {
+	o.settings = &logv1.Settings{LeaseMs: uint32(shortLeaseTime.Milliseconds()), RenewMs: 600}
 }
-
-// longLease is for tests that are not about leases. A restarted or stopped daemon returns before the
-// lease expires, even on a busy machine.
-func longLease(o *options) { o.settings = &logv1.Settings{LeaseMs: 15_000, RenewMs: 1000} }
 
 // restartLease sets a lease that a restarted daemon can renew in time, even on a busy machine.
 // Waiting for two leases shows whether it did.
@@ -77,7 +73,7 @@ func startCluster(t testing.TB, n int, change ...func(*options)) *Cluster {
 func (c *Cluster) start(n int, change ...func(*options)) {
 	t := c.t
 	t.Helper()
-	o := options{settings: shortLease(), flags: func(int) []string { return nil }}
+	o := options{settings: &logv1.Settings{LeaseMs: 15_000, RenewMs: 1000}, flags: func(int) []string { return nil }}
 	for _, f := range change {
 		f(&o)
 	}

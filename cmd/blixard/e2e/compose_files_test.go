@@ -69,7 +69,7 @@ secrets: {key: {file: app.env}}
 func TestComposeKeysReachTheGuest(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, dir := upForImages(t, 1, longLease), t.TempDir()+"/keys"
+	c, dir := upForImages(t, 1), t.TempDir()+"/keys"
 	c.importImage("debian:12")
 	c.importImage("nginx")
 	for name, content := range map[string]string{"compose.yaml": composeKeys, "app.env": "B=file", "site/a": "one", "seed/a": "seed", "lib/a": "", "empty": ""} {
@@ -108,7 +108,7 @@ func TestComposeKeysReachTheGuest(t *testing.T) {
 func TestComposeMountKeepsTheFormWithItsData(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	dir, c := newWorkDir(t)+"/shop", upForImages(t, 1, longLease)
+	dir, c := newWorkDir(t)+"/shop", upForImages(t, 1)
 	c.importImage("debian:12")
 	write := func(service, source string) {
 		putFile(t, dir+"/compose.yaml", "services: {"+service+": {image: 'debian:12', tty: true, stop_signal: KILL, volumes: ['"+source+":/data']}}")
@@ -133,7 +133,7 @@ func TestComposeBuild(t *testing.T) {
 			if _, err := exec.LookPath(builder); err != nil || os.Geteuid() != 0 {
 				t.Skipf("the test needs root and %s, which 'scripts/setup --slow' installs", builder)
 			}
-			c, dir := upForImages(t, 1, longLease), t.TempDir()
+			c, dir := upForImages(t, 1), t.TempDir()
 			if builder == "docker" {
 				c.env = append(startDockerEngine(t).env, c.env...)
 			} else {
@@ -191,7 +191,7 @@ func TestComposeRecipeForHTTPS(t *testing.T) {
 	caddy := startRegistry(t).Add("caddy:2", testImage{base: "caddy", config: v1.Config{
 		Env: []string{"XDG_CONFIG_HOME=/config", "XDG_DATA_HOME=/data"}, Cmd: strings.Fields("caddy run --config /etc/caddy/Caddyfile --adapter caddyfile"),
 	}})
-	c, dir, port := upForImages(t, 1, longLease), t.TempDir()+"/site", freePort(t)
+	c, dir, port := upForImages(t, 1), t.TempDir()+"/site", freePort(t)
 	c.importImage("nginx")
 	recipe := regexp.MustCompile("(?s)## HTTPS.*?```yaml\n(.*?)```").FindSubmatch(orPanic(os.ReadFile("../../../docs/deploy.md")))[1]
 	putFile(t, dir+"/compose.yaml", strings.NewReplacer("caddy:2", caddy, "shop.example.com", "localhost",
@@ -228,7 +228,7 @@ func TestAwesomeCompose(t *testing.T) {
 	const file = "testdata/awesome-compose.txt"
 	_, want, _ := strings.Cut(string(orPanic(os.ReadFile(file))), "\n\n")
 	for _, hosts := range []int{1, 3} {
-		c, got := upForImages(t, hosts, longLease), ""
+		c, got := upForImages(t, hosts), ""
 		c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=", "BLIXARD_BUILDER=false", "HOME=/home/me")
 		for _, path := range orPanic(filepath.Glob(root + "/*/compose.y*ml")) {
 			args := []string{"deploy", "--dry-run", filepath.Dir(path)}
@@ -253,7 +253,7 @@ func TestAwesomeCompose(t *testing.T) {
 func TestComposeFollowsProfilesEnvFilesAndMovedTags(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	registry, c, dir := startRegistry(t), upForImages(t, 1, longLease), t.TempDir()+"/shop"
+	registry, c, dir := startRegistry(t), upForImages(t, 1), t.TempDir()+"/shop"
 	release := func(version string) string {
 		return registry.Add("shop:1", idleImage(v1.Config{Env: []string{"V=" + version}}))
 	}

@@ -32,7 +32,7 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", bin+"/", "github.com/blixard/blixard/rpc/client/controller").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	servers, ca := c.serverList(), filepath.Join(c.dir, "ca.pem")
 	if err := os.WriteFile(ca, []byte(c.Must("cluster", "ca")), 0o600); err != nil {
 		t.Fatal(err)

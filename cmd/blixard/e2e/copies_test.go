@@ -126,7 +126,7 @@ func bytesRead(t *testing.T, n *Node) (count int) {
 // One guest gets copies while it exists, and then keeps counting through restarts of daemons, the absence of its
 // mirror, and live moves. Neither a return nor a move reads or sends the 32 MiB on its disk.
 func TestCopiesThroughRestartsAndMoves(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	const fillBytes = 32 << 20
 	image := filepath.Join(c.dir, "image")
 	putFile(t, image, string(make([]byte, 1<<20))+strings.Repeat("fill", fillBytes/4)+"odd")
@@ -198,7 +198,7 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 
 // A qcow2 volume is converted when it gets copies, catches up without a guest, and grows.
 func TestCopiesOfAnExistingVolume(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--format", "qcow2")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
@@ -218,7 +218,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 
 // A host that shuts down keeps its mirror in the set while one of its guests is still stopping.
 func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	writer, mirror, release := c.HostOf("roamer"), r.awaitCopy(), filepath.Join(c.dir, "release")
@@ -300,7 +300,7 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 
 // A guest keeps the size of its volume through live moves, and gets the new size at its next start.
 func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
@@ -324,7 +324,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 
 // A VM with a disk without copies stays on its host, and gets a lost volume back from the mirror.
 func TestLostVolumeIsCopiedBack(t *testing.T) {
-	c := startSlowCluster(t, longLease)
+	c := startSlowCluster(t)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--volume", "data", "--disk", "name=plain,size=8", "--cmdline", roamCmdline)...)
@@ -349,9 +349,9 @@ func TestLostVolumeIsCopiedBack(t *testing.T) {
 }
 
 // startSlowCluster starts three hosts for a slow, parallel test with real guests.
-func startSlowCluster(t *testing.T, change func(*options)) *Cluster {
+func startSlowCluster(t *testing.T, change ...func(*options)) *Cluster {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
-	return startCluster(t, 3, change)
+	return startCluster(t, 3, change...)
 }

@@ -130,7 +130,7 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 2, longLease)
+	c := startNixCluster(t, 2)
 	const shop = `blixard.fleet = "shop";`
 	port := func(name string) string {
 		return guestLine(name, "booted", `forwardPorts = [ { from = "host"; proto = "tcp"; host = { address = ""; port = 1; }; guest.port = 1; } ];`)

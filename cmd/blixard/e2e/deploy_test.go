@@ -53,7 +53,7 @@ func (c *Cluster) countStarts(names ...string) string {
 
 func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	t.Parallel()
-	c := startNixCluster(t, 3, longLease)
+	c := startNixCluster(t, 3)
 	const (
 		shop = `blixard = { fleet = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
 		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; } ]; }; };`
@@ -169,7 +169,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	}
 	put("microvms/db/data.img", "original\n")
 	put("bin/systemctl", "#!/bin/sh\nexec cat \""+dir+"/$3\"\n")
-	c := startNixCluster(t, 3, longLease, func(o *options) {
+	c := startNixCluster(t, 3, func(o *options) {
 		flags, change := o.flags, o.change
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
 		o.change = func(i int, n *Node) {

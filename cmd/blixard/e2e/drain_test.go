@@ -21,7 +21,7 @@ import (
 func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	c.Must("node", "cordon", "n2", "n3")
 	moves := []string{"a", "b", "c", "d", "e"}
 	for _, name := range append(moves, "keep") {

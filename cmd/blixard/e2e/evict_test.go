@@ -144,7 +144,7 @@ func awaitCA(c *Cluster, n *Node, fingerprint string) {
 func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	online, offline := c.Add("--role", "host", "--label", "zone=b").Start(), c.Add("--role", "host").Start()
 	online.Join(c.Node(1))
 	offline.Join(c.Node(1))
@@ -246,7 +246,7 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 func TestInterruptedEvictionIsCompletedByRepeatingIt(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	for i := range 50 {
 		orPanic(c.Client().API.Flake.EnsureHostKey(testContext(t), &blixardv1.EnsureHostKeyRequest{Name: fmt.Sprint("vm", i)}))
 	}

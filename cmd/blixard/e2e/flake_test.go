@@ -364,7 +364,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
-	c := startNixCluster(t, 3)
+	c := startNixCluster(t, 3, shortLease)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--on-host-loss", "replace", "--flake", c.writeFlake("one", boot...))
 	c.awaitBoots("web", "web-one", 1)
 	lost, one := c.HostOf("web"), c.runnerPath("web")
@@ -402,7 +402,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 func TestTenFlakeVMsRecover(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 3)
+	c := startNixCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	for _, n := range c.nodes {
 		if n != host {
@@ -487,7 +487,7 @@ func (c *nixCluster) pathOnHost(n *Node, path string) string {
 func TestFlakeVMIsCopied(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 3, ownStores(t))
+	c := startNixCluster(t, 3, shortLease, ownStores(t))
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))
 	host, one := c.HostOf("web"), c.runnerPath("web")
 	var holder, third *Node

@@ -78,7 +78,7 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 2, longLease)
+	c := startCluster(t, 2)
 	pushGuest(c)
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
 	c.Await("web", 90*time.Second, "is well", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))

@@ -22,7 +22,7 @@ func healthIs(h logv1.HealthState) func(*logv1.VM, string) bool {
 // The health of a VM follows a TCP port that opens and closes.
 func TestTCPProbeRestartsUnhealthyVM(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, longLease)
+	c := startCluster(t, 1)
 	l, err := net.Listen("tcp", "127.0.0.2:0") // freeAddress uses 127.0.0.1
 	if err != nil {
 		t.Fatal(err)

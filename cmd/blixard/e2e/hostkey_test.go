@@ -17,7 +17,7 @@ import (
 func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	t.Parallel()
 	boot := append(bootingLines(t), "hostkey=yes", "disk=16")
-	c := startNixCluster(t, 2, longLease, func(o *options) {
+	c := startNixCluster(t, 2, func(o *options) {
 		flags := o.flags
 		o.flags = func(i int) []string {
 			if i == 2 {

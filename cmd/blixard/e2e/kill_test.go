@@ -180,14 +180,14 @@ func TestKilledVMRestartsWithBackoff(t *testing.T) {
 // The VM of a lost host moves, but not before the fence window has passed.
 func TestLoseHostWaitsForWindow(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), shortLeaseTime, shortWindow)
 }
 
 // If the lost host was the leader, the new leader counts the window from its election.
 func TestLoseLeaderWaitsForWindow(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	loseHost(t, c, c.Leader(), shortLeaseTime, shortWindow)
 }
 
@@ -237,7 +237,7 @@ func checkNoVMFiles(n *Node) error {
 // The daemon is killed and the shim is stopped, so only the kernel's timer can end the VM.
 func TestKernelTimerAloneKillsVM(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
 	state := host.RunningVMs()[vm.GetUid()]
@@ -264,7 +264,7 @@ func TestKernelTimerAloneKillsVM(t *testing.T) {
 // restarted.
 func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	vm := c.createOnNode(1, "web")
 	stopped := sinceBoot()
 	if err := syscall.Kill(c.Node(1).RunningVMs()[vm.GetUid()].Shim.PID, syscall.SIGSTOP); err != nil {
@@ -283,7 +283,7 @@ func TestStoppedShimEndsAtDeadline(t *testing.T) {
 // process is orphaned.
 func TestKillDuringStartLeavesOneCopy(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	n := c.Node(c.otherIndex(c.Leader()))
 	for _, o := range c.nodes {
 		if o != n {
@@ -335,7 +335,7 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		t.Run(fmt.Sprintf("leads=%t", leads), func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, 3)
+			c := startCluster(t, 3, shortLease)
 			host := c.Leader()
 			if !leads {
 				host = c.Node(c.otherIndex(host))
@@ -367,7 +367,7 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 // there or elsewhere.
 func TestVMRestartsAfterShortDaemonStop(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
 	host.Signal(syscall.SIGSTOP)

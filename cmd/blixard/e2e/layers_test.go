@@ -33,7 +33,7 @@ func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
-	c := upForImages(t, 2, longLease)
+	c := upForImages(t, 2)
 	c.Must("run", "-d", "--name", "db", image)
 	c.expectOutput(`^mail /tmp fast\n/dev/vd`, "exec", "db", "sh", "-c", "echo $(id -un) $PWD $MODE; grep /var/mail /proc/mounts")
 	want := ""
@@ -69,7 +69,7 @@ func TestLayerAfterHostLoss(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
-	c := upForImages(t, 3, longLease)
+	c := upForImages(t, 3)
 	c.Must("node", "cordon", "n1", "n2")
 	c.Must("run", "-d", "--name", "stays", image)
 	c.Must("run", "-d", "--name", "leaves", "--rm", image)
@@ -231,7 +231,7 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	release := func(tag, version, volume string) string {
 		return registry.Add("shop:"+tag, idleImage(v1.Config{Env: []string{"V=" + version}, Volumes: map[string]struct{}{volume: {}}}))
 	}
-	c := upForImages(t, 3, longLease)
+	c := upForImages(t, 3)
 	// visit appends the version to a file of the layer and to one of the volume.
 	visit := func(vm, want string) {
 		t.Helper()

@@ -274,7 +274,7 @@ func TestThreeNodesShareVMsAndRequests(t *testing.T) {
 
 func TestKilledLeaderDisturbsNoVM(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	pid := c.HostOf("web").PIDOf(vm)
@@ -328,7 +328,7 @@ func TestVMSurvivesDaemonRestart(t *testing.T) {
 
 func TestLoseHostMovesVM(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	c.Must(createTicker("web", "--on-host-loss", "replace")...)
 	vm, _ := c.VM("web")
 	lost := c.HostOf("web")
@@ -358,7 +358,7 @@ func TestLoseHostMovesVM(t *testing.T) {
 func TestRealVMStopsAndFailsOver(t *testing.T) {
 	kernel, initrd := guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	client := t.TempDir()
 	for _, f := range []string{kernel, initrd} {
 		b, err := os.ReadFile(f)

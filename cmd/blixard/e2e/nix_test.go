@@ -177,7 +177,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	hosts, stores := nixStores(t)
-	c := startCluster(t, 3, stores, func(o *options) { // the third node keeps the quorum when a host is lost
+	c := startCluster(t, 3, shortLease, stores, func(o *options) { // the third node keeps the quorum when a host is lost
 		o.flags = func(i int) []string {
 			if i == 3 {
 				return []string{"--role", "server"}

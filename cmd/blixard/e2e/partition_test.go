@@ -47,7 +47,7 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, 3, withNamespaces(t))
+			c := startCluster(t, 3, shortLease, withNamespaces(t))
 			host := c.Leader()
 			if !test.leads {
 				host = c.Node(c.otherIndex(host))
@@ -103,7 +103,7 @@ func (c *Cluster) epochOf(n *Node) (epoch uint64) {
 // certainly ended.
 func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, withNamespaces(t))
+	c := startCluster(t, 3, shortLease, withNamespaces(t))
 	host := c.Node(c.otherIndex(c.Leader()))
 	rest := c.withoutNode(host)
 	old := c.createOnNode(c.indexOf(host), "web")
@@ -158,7 +158,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
 	waits := c.createOnNode(c.indexOf(host), "waits", "--on-host-loss", "wait")
 	moves := c.createOnNode(c.indexOf(host), "moves")

@@ -15,7 +15,7 @@ import (
 func TestCommandsReportMissingQuorum(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	c.Node(2).Kill()
 	c.Node(3).Kill()
 	var all sync.WaitGroup

@@ -65,7 +65,7 @@ func TestRestoredVMKeepsItsNames(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
-	c, other, file := upForImages(t, 1, longLease), upForImages(t, 1, longLease), filepath.Join(t.TempDir(), "db.backup")
+	c, other, file := upForImages(t, 1), upForImages(t, 1), filepath.Join(t.TempDir(), "db.backup")
 	c.Must("network", "create", "shop")
 	c.Must("run", "-d", "--name", "db", "--network", "shop", "-v", "dbdata:/srv", image)
 	c.Must("exec", "db", "sh", "-c", "echo content >/srv/file; sync")

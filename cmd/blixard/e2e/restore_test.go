@@ -24,7 +24,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) {
-		o.settings = shortLease()
+		shortLease(o)
 		o.settings.LongLeaseMs, o.settings.MaxVmLeaseMs = 10_000, 10_000
 	})
 	n1, n3 := c.Node(1), c.Node(3)
@@ -104,7 +104,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 // confirm-off' ends the wait, but does not cover a machine that responds.
 func TestConfirmOffEndsRestoreWait(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	n1, n3 := c.Node(1), c.Node(3)
 	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")
 	c.Fails(failure.ExitConflict, []string{"no VM waits"}, "cluster", "confirm-off", "-y")
@@ -158,7 +158,7 @@ func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
 func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 2, longLease, func(o *options) {
+	c := startCluster(t, 2, func(o *options) {
 		o.flags = func(i int) []string {
 			if i == 2 {
 				return []string{"--role", "host"}
@@ -211,7 +211,7 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 func TestConfirmationEndsVMThatTheBackupLacks(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 1)
+	c := startCluster(t, 1, shortLease)
 	c.Must("cluster", "settings", "set", "--long-lease", "1h")
 	host := c.Add("--role", "host").Start()
 	host.Join(c.Node(1))

@@ -73,7 +73,7 @@ func (c *Cluster) expectStreamsEnd(t *testing.T, code int, commands ...string) {
 
 func TestOpenStreamsEndWithTheReason(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 2, oneServer, longLease)
+	c := startCluster(t, 2, oneServer)
 	c.Must(createTicker("web")...)
 	c.expectStreamsEnd(t, failure.ExitDenied, "events -f", "vm logs -f web", "vm list -w")
 }
@@ -82,7 +82,7 @@ func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)
-	c := startCluster(t, 3, oneServer, longLease)
+	c := startCluster(t, 3, oneServer)
 	pushGuest(c)
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
 	c.Await("web", 90*time.Second, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
@@ -98,7 +98,7 @@ func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 
 func TestEvictionRevokesARespondingHost(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, oneServer)
+	c := startCluster(t, 3, shortLease, oneServer)
 	c.Must(createTicker("web")...)
 	tokenOf := func(n *Node) *Cluster {
 		c.Must("user", "set-role", "local/"+n.Name, "admin")
@@ -128,7 +128,7 @@ func TestEvictionRevokesARespondingHost(t *testing.T) {
 
 func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 2, longLease)
+	c := startCluster(t, 2)
 	n := c.Node(2)
 	c.Must("cluster", "remove", "-y", n.Name)
 	c.AwaitOutput("was removed", "--server", n.Socket(), "cluster", "status")
@@ -144,7 +144,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 3, longLease, oneServer)
+	c := startNixCluster(t, 3, oneServer)
 	c.Must("deploy", c.fleetFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; } ]; };`, "boots=no", "marks=yes"))
 	before, _ := c.VM("db")
 	from := c.HostOf("db")

@@ -50,7 +50,7 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 
 func TestRemoveNodeRequiresNoVMs(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	c.Must(createTicker("web")...)
 	host := c.HostOf("web")
 	c.Fails(failure.ExitConflict, []string{"next:"}, "-y", "cluster", "remove", host.Name)

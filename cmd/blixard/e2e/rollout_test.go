@@ -128,7 +128,7 @@ func TestComposeGrowsFromOneMachineToThree(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	dir := newWorkDir(t) + "/shop"
-	c := upForImages(t, 1, longLease)
+	c := upForImages(t, 1)
 	c.importImage("debian:12")
 	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=", "BLIXARD_TIMEOUT=15m")
 	const file = `services:

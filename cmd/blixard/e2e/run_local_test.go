@@ -73,7 +73,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	ofRoot, dir := newWorkDir(t), newWorkDir(t)
-	c, image := upForImages(t, 1, longLease), startRegistry(t).Image("debian")
+	c, image := upForImages(t, 1), startRegistry(t).Image("debian")
 	socket := c.Node(1).Socket()
 	c.Must("image", "pull", image)
 	as := func(user uint32, args ...string) result {
@@ -156,7 +156,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, image, dir := upForImages(t, 1, longLease), startRegistry(t).Image("debian"), t.TempDir()
+	c, image, dir := upForImages(t, 1), startRegistry(t).Image("debian"), t.TempDir()
 	c.Add("--role", "host", "--label", "zone=b", "--disk", "102400").Start().Join(c.Node(1))
 	c.AwaitReady()
 	orPanic(0, os.Mkdir(dir+"/data", 0o755))
@@ -188,7 +188,7 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, image, dir := upForImages(t, 2, longLease), startRegistry(t).Image("debian"), t.TempDir()
+	c, image, dir := upForImages(t, 2), startRegistry(t).Image("debian"), t.TempDir()
 	putFile(t, dir+"/page", "page\n")
 	orPanic(0, errors.Join(os.Link(dir+"/page", dir+"/copy"), os.Symlink("page", dir+"/link")))
 	c.Must("run", "-d", "--name", "a", "--init", "-m", "64m", "-v", dir+":/srv:ro", "-v", dir+"/page:/etc/page:ro", image, "sleep", "10000")

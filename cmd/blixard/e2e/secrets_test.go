@@ -56,7 +56,6 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", Env: []string{"PASSWORD=default", "OF_IMAGE=plain-of-image"}}))
 	c := upForImages(t, 3, func(o *options) {
-		o.settings = &logv1.Settings{LeaseMs: 15_000, RenewMs: 1000}
 		o.flags = func(i int) []string { return map[bool][]string{true: {"--role", "host"}}[i > 1] }
 	})
 	server := c.Node(1)

@@ -82,7 +82,7 @@ func TestShutdownReplacesHungDaemon(t *testing.T) {
 func TestShutdownMovesVMWithoutData(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	c.Must(pushGuest(c)("web", "--lease", "5m")...)
 	n := c.HostOf("web")
 	c.shutDown(n)

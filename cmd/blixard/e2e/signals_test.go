@@ -11,7 +11,7 @@ import (
 // Neither a closed terminal nor the end of the program that reads its log ends a daemon.
 func TestDaemonSurvivesHangupAndBrokenPipe(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, longLease)
+	c := startCluster(t, 1)
 	n := c.nodes[0]
 	pid := n.PID
 	for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGPIPE, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM} {

@@ -28,7 +28,7 @@ func (c *Cluster) lastTick(name string) (n int) {
 func TestSnapshotRestoreAndClone(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startCluster(t, 3)
 	create := pushGuest(c)
 	c.Must(create("web", "--label", "app=shop", "--cmdline", "blixard.tick=100ms", "--disk", "name=data,size=8")...)
 	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })

@@ -67,7 +67,7 @@ func TestGuestResemblesContainer(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("seeded", seededImage())
-	c := upForImages(t, 1, longLease)
+	c := upForImages(t, 1)
 	c.Must("run", "-d", "--name", "box", "--restart", "always", "-m", "256m", "-v", "data:/seed", image)
 	c.expectScripts("box",
 		[2]string{`test "$(hostname -i)" = $(hostname -I | cut -d' ' -f1) && id && grep Groups /proc/1/status`, `uid=0\(root\) .*\nGroups:\s0 `},
@@ -154,7 +154,7 @@ func TestFullLayerCanBeCleanedUp(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("seeded", seededImage())
-	c := upForImages(t, 1, longLease)
+	c := upForImages(t, 1)
 	c.Must("volume", "create", "blank", "--size", "1g")
 	c.Must("run", "-d", "--name", "full", "--size", "100m", "--no-healthcheck", "-v", "blank:/seed:ro", image)
 	c.expectScripts("full",
@@ -177,7 +177,7 @@ func TestProgramGetsItsMemory(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Image("debian")
-	c := upForImages(t, 1, longLease)
+	c := upForImages(t, 1)
 	for _, mib := range []string{"64", "256", "3400"} {
 		c.expectOutput("^"+mib+"\n$", "run", "--rm", "-m", mib+"m", image, "perl", "-e", `$a = "x"; $a x= `+mib+` << 20; print length($a) >> 20, "\n"`)
 	}

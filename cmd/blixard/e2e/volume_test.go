@@ -17,7 +17,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, shortLease)
 	if err := os.Chmod(c.dir, 0o700); err != nil { // like /root
 		t.Fatal(err)
 	}

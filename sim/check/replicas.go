@@ -203,6 +203,7 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 		ck.onRecovery(w, was, is)
 	case was.Replication.GetSearching():
 		w.CountEvent("CopyFound")
+		ck.onFound(w, is)
 	case isCurrentOn(was, is.NodeId):
 		w.CountEvent("CopyPromoted")
 	default:
@@ -231,6 +232,18 @@ func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
 		if m.ID == was.NodeId && m.ID != is.NodeId && !was.Replication.Searching {
 			ck.abandoned[c] = true
 		}
+	}
+}
+
+// onFound accepts that a restored cluster undoes a recovery of which no member has a trace (docs/copies.md).
+func (ck *replicasChecker) onFound(w *env, v *logv1.ClusterVolume) {
+	hasTrace := func(m *world.Machine) bool {
+		return replica.CompareEpochs(m.Volumes[v.Uid].Blocks.Label.Session, ck.recovered[v.Uid]) >= 0
+	}
+	if c := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}); ck.abandoned[c] && !slices.ContainsFunc(w.holders(v), hasTrace) {
+		delete(ck.abandoned, c)
+		ck.recovered[v.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
+		c.Ledger.Reset(ck.recovered[v.Uid])
 	}
 }
 

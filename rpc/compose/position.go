@@ -126,6 +126,8 @@ func (r *reader) locateText(field, text string) specfile.Position {
 
 var (
 	pathInError    = regexp.MustCompile(`\b(?:services|volumes|networks|secrets|configs)\.[\w.-]*\w`)
+	indexInError   = regexp.MustCompile(`('\w+)\[([\w.-]+)]`)
+	valueInError   = regexp.MustCompile(`^invalid [\w ]+: (\S*[^\s:])`)
 	keyInError     = regexp.MustCompile(`additional properties '([^']*)'`)
 	serviceInError = regexp.MustCompile(`service "([^"]*)"`)
 	syntaxInError  = regexp.MustCompile(`^failed to parse (.*?): .*?(?:line |L)(\d+)`)
@@ -140,6 +142,7 @@ func (r *reader) addLoadError(file string, err error) {
 		}
 		return
 	}
+	text = indexInError.ReplaceAllString(strings.TrimPrefix(text, "decoding failed due to the following error(s):\n\n"), "$1.$2")
 	path := strings.FieldsFunc(pathInError.FindString(text), func(r rune) bool { return r == '.' })
 	if m := keyInError.FindStringSubmatch(text); m != nil {
 		path = append(path, m[1])
@@ -151,6 +154,8 @@ func (r *reader) addLoadError(file string, err error) {
 		at.Line, _ = strconv.Atoi(m[2])
 	} else if found := r.locate(path...); found.Line > 0 {
 		at.File, at.Line = found.File, found.Line
+	} else if m := valueInError.FindStringSubmatch(text); m != nil {
+		at = r.locateText("", m[1])
 	}
 	text = strings.NewReplacer("validating "+at.File+": ", "", "failed to parse "+at.File+": ", "", " false schema", ": unknown key").Replace(text)
 	r.refuse(at, text, "")

@@ -66,6 +66,7 @@ var refusedCommands = []refusal{
 	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' or 'blixard vm backup' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
+	{"compose stack", "the command has another name", "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
 	{"stats", "the command has another name", "blixard vm top"},
 	{"update", "the command has another name", "blixard vm update NAME"},
 	{"info system", "the command has another name", "blixard cluster status"},

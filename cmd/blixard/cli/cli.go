@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"os/signal"
+	"reflect"
 	"strings"
+	"sync"
 
 	"github.com/alecthomas/kong"
 
@@ -36,7 +38,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	defer stop()
 	var root rootCmd
 	exitCode := -1
-	parser := newParser(&root, kong.Writers(stdout, stderr), kong.Exit(func(code int) {
+	args = shortenCommand(args)
+	parser := newParser(&root, kong.IgnoreFields(otherCommands(reflect.TypeOf(root), args)...), kong.Writers(stdout, stderr), kong.Exit(func(code int) {
 		if exitCode < 0 {
 			exitCode = code
 		}
@@ -44,7 +47,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if runCompletion(parser) {
 		return 0
 	}
-	args = prepareHelp(parser, shortenCommand(args))
+	args = prepareHelp(parser, args)
 	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr}
 	k, err := parser.Parse(args)
 	if exitCode >= 0 { // --help
@@ -80,8 +83,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return printError(t, k.Selected(), adviseForce(k.Selected(), adviseStale(k.Selected(), err)), root.RequestID)
 }
 
-// Grammar returns the tree of all commands and flags.
-func Grammar() *kong.Application { return newParser(new(rootCmd)).Model }
+// Grammar returns the tree of all commands and flags. The caller must not change it.
+var Grammar = sync.OnceValue(func() *kong.Application { return newParser(new(rootCmd)).Model })
 
 func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 	return kong.Must(root, append(options,

@@ -182,6 +182,11 @@ secrets: {token: {environment: TOKEN}}`)
 		}
 	}
 	c.expectOutput(`^version 1 t\nversion 2 t\n$`, "logs", "web")
+
+	putFile(t, dir+"/compose.override.yaml", `services:
+  job: {build: {context: app, dockerfile_inline: "FROM shop-web\nHEALTHCHECK NONE\nCMD read V </version; echo job $$V"}, depends_on: [web], mem_limit: 32m}`)
+	c.Must("deploy", dir)
+	c.expectOutput(`^job 2 t\n$`, "logs", "job")
 }
 
 // The test has Debian's Caddy with the settings of the image caddy:2. Caddy uses its internal CA for the name localhost.

@@ -72,6 +72,8 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 		s.cutPower(lost)
 		s.poll("an order after the power cut", orderQuickly)
 		t.Logf("time without service: %v", time.Since(start).Round(100*time.Millisecond))
+		t.Logf("the cut was at %s:\n%s%s", start.Format(time.TimeOnly),
+			s.Must("events", "--since", time.Since(start).Round(time.Second).String()), s.Must("logs", "-t", "db"))
 	})
 	var stored []string
 	s.poll("the list of orders", func() (err error) { stored, err = s.request("/orders", time.Minute); return err })

@@ -123,6 +123,50 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"several sources", "-f " + dir + "/compose.yaml"}, "deploy", dir)
 }
 
+func TestComposeCommandsOnTerminal(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, dir := upForImages(t, 1), t.TempDir()+"/shop"
+	c.importImage("debian:12")
+	open := func(args ...string) *screen {
+		cmd := c.Command(t.Context(), append(args, "--timeout", "10m")...)
+		cmd.Dir = dir
+		return c.openScreenOf(cmd)
+	}
+	putFile(t, dir+"/compose.yaml", `services:
+  web:
+    image: debian:12
+    command: sh -c 'echo version $V; [ $V != bad ] && exec sleep 10000'
+    init: true
+    mem_limit: 64m
+    healthcheck: {test: "[ $V != bad ]", interval: 1s}
+    deploy: {replicas: 2, update_config: {failure_action: pause}}
+`)
+	deploy := func(version, answer string, code int, flags ...string) {
+		t.Helper()
+		putFile(t, dir+"/.env", "V="+version)
+		s := open(append([]string{"deploy"}, flags...)...)
+		plan := s.expect("", `(?s)^.*web .*\? \[y/N\] `)[0]
+		s.expectExit(answer+"\n", code)
+		<-s.ended
+		t.Log(plan + s.text)
+	}
+	deploy("one", "", failure.ExitError)
+	c.expectOutput(`^$`, "ps", "-aq")
+	deploy("one", "y", 0)
+	logs := open("logs", "-f", "--fleet", "shop")
+	deploy("two", "y", 0)
+	logs.expect("", `web-2.* version two`)
+	deploy("bad", "y", failure.ExitError)
+	c.expectStarts("web-1 3/3, web-2 2/2", "web-1", "web-2")
+	logs.expect("", `web-1.* version bad`)
+	deploy("bad", "y", 0, "--rollback")
+	logs.expect("", `web-1.* version two`)
+	c.expectOutput(`^web-\d\nweb-\d\n$`, "ps", "-q", "--fleet", "shop")
+	deploy("two", "y", 0, "--down")
+	c.expectOutput(`^$`, "ps", "-aq")
+}
+
 // A project begins on one machine, with a live share. Two machines join.
 func TestComposeGrowsFromOneMachineToThree(t *testing.T) {
 	testtier.SkipUnlessSlow(t)

@@ -28,7 +28,7 @@ type DailyCmd struct {
 	Kill    vm.KillCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"End VMs at once, or send a signal to their programs."`
 	Pause   vm.PauseCmd     `cmd:"" docker:"" names:"" group:"Daily work:" help:"Pause VMs."`
 	Unpause vm.ResumeCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"Resume paused VMs."`
-	Wait    vm.WaitCmd      `cmd:"" docker:"" group:"Daily work:" help:"Wait until VMs end, and print their exit codes."`
+	WaitFor vm.WaitCmd      `cmd:"" name:"wait" docker:"" group:"Daily work:" help:"Wait until VMs end, and print their exit codes."`
 	Rm      vm.RmCmd        `cmd:"" docker:"" names:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
 }
 
@@ -68,11 +68,11 @@ type rootCmd struct {
 	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 
-	Login   cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
-	Context cluster.ContextCmd `cmd:"" group:"Access:" help:"Choose between the clusters that you have logged in to."`
-	User    cluster.UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
-	Token   cluster.TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`
-	Auth    cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights."`
+	Login    cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
+	Contexts cluster.ContextCmd `cmd:"" name:"context" group:"Access:" help:"Choose between the clusters that you have logged in to."`
+	User     cluster.UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
+	Token    cluster.TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`
+	Auth     cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights."`
 
 	Completion completionCmd `cmd:"" group:"This program:" help:"Print shell completion code for bash, zsh or fish."`
 	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`

@@ -5,19 +5,18 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 )
 
 // otherCommands returns patterns for kong.IgnoreFields, which match the commands that a command line can't select.
 // kong needs much more time for the whole grammar than a command for its request.
+// The field of a command must not have the name of a flag's field, because a pattern would match both.
 func otherCommands(command reflect.Type, args []string) []string {
 	if len(args) == 0 || command.Kind() != reflect.Struct {
 		return nil
 	}
 	var selected reflect.Type
 	var others []string
-	for _, f := range append(reflect.VisibleFields(reflect.TypeFor[session.Flags]()), reflect.VisibleFields(command)...) {
+	for _, f := range reflect.VisibleFields(command) {
 		name := cmp.Or(f.Tag.Get("name"), strings.ToLower(f.Name))
 		switch _, isCommand := f.Tag.Lookup("cmd"); {
 		case !isCommand:

@@ -32,9 +32,7 @@ func TestCrashAtEveryPointOfALeave(t *testing.T) {
 
 // Whichever process crashes, the VM runs afterwards, on the source or the target.
 func TestCrashAtEveryPointOfAMigration(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	testtier.SkipUnlessSlow(t)
 	crashEverywhere(t, "migration")
 }
 

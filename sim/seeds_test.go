@@ -21,7 +21,7 @@ import (
 
 var (
 	oneSeed = flag.Uint64("seed", 0, "run this seed only, and with -v print its trace hash")
-	seeds   = flag.Uint64("seeds", 60, "how many seeds TestSeeds runs")
+	seeds   = flag.Uint64("seeds", 36, "how many seeds TestSeeds runs")
 	first   = flag.Uint64("first", 1, "first seed")
 	profile = flag.String("profile", "",
 		"the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // trialNeeding returns a Trial in which a transcript fails if it has all the given lines.
@@ -30,6 +31,7 @@ func trialNeeding(needed []string) Trial {
 // The shrinker keeps exactly the necessary lines, wherever they are, with a limited number of
 // trials.
 func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	story, _ := sim.Record(func() sim.Config {
 		cfg := sim.Swarm(2)
 		cfg.Until = 40 * time.Second

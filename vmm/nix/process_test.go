@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // helpers are the subprocess modes of the test binary, selected by helperEnv.
@@ -209,6 +210,7 @@ func init() {
 // A daemon is killed at ten different moments. Afterwards each held runner is complete, and no other
 // is kept.
 func TestRootsStayConsistentAfterCrash(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	h := newHost(t)
 	// Initialize the store first. Nix writes db/schema in place, so a kill during initialization

@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The conformance suite runs the same scenarios against every driver, through the host's actions and
@@ -111,7 +112,7 @@ func TestConformance(t *testing.T) {
 			t.Parallel()
 			skipWithoutVMMs(t, d.needs)
 			for _, s := range conformance {
-				if d.name == "qemu-q35" && !slices.Contains(q35Scenarios, s.name) {
+				if d.name == "qemu-q35" && (!testtier.IsSlow() || !slices.Contains(q35Scenarios, s.name)) {
 					continue
 				}
 				t.Run(s.name, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A VM keeps its cgroup across daemon restarts, and Remove deletes it. A VM without a cgroup can
@@ -115,6 +116,7 @@ func shimState(t *testing.T, run string) (st shim.State) {
 
 // A busy machine also slows a disk without a limit, so the test asks QEMU which disk has which limit.
 func TestDiskLimitThrottlesReads(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	b := newGuestBench(t)
 	a, i := b.imageVM("1-5", "blixard.tick=1s"), newInstance("1-5", 1)
 	a.Spec.GetImage().Disks = []*logv1.Disk{

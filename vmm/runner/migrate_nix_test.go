@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A runner that accepts extra arguments gets a QMP socket, and -incoming as a target. Other runners
@@ -75,6 +76,7 @@ func TestNixCommandAddsQMPSocketIfSupported(t *testing.T) {
 
 // A Nix guest migrates with its disk, although QEMU's user can enter only its working directory.
 func TestNixGuestMigrates(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run something as another user")
 	}

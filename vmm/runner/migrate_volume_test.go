@@ -31,6 +31,7 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 
 // This test is TestMigrationKeepsDiskWrites for a volume.
 func TestMigrationKeepsVolumeWrites(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	formats := []logv1.VolumeFormat{qcow2Format}
 	if testtier.IsSlow() { // set by scripts/test-slow
 		formats = append(formats, rawFormat)

@@ -5,10 +5,12 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A guest that is stopped while it boots misses the first press, but still powers off.
 func TestStopRepeatsButtonDuringBoot(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := qemuRig(t)
 	i, a := newInstance("1-1", 1), r.vm("1-1", "")

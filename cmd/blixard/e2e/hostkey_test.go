@@ -12,9 +12,11 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := append(bootingLines(t), "hostkey=yes", "disk=16")
 	c := startNixCluster(t, 2, func(o *options) {

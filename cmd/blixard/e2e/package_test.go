@@ -24,6 +24,7 @@ func mustRunInRoot(t *testing.T, args ...string) string {
 }
 
 func TestGoInstallBuildsStaticAgent(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	mustRunInRoot(t, "-u", "CGO_ENABLED", "GOBIN="+dir, "go", "install", "./cmd/blixard-guest")

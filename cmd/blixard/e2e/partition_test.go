@@ -46,6 +46,9 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 		{"the leader is heard but does not hear", true, false, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			if test.in != test.out {
+				testtier.SkipUnlessSlow(t)
+			}
 			t.Parallel()
 			c := startCluster(t, 3, shortLease, withNamespaces(t))
 			host := c.Leader()

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // resolve asks the name server at the guest's gateway.
@@ -157,6 +158,7 @@ func TestOtherHostsAndLocalUsersReachNothing(t *testing.T) {
 }
 
 func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	w := newWorld(t, 1)
 	h := w.hosts[0]
 	greedy, modest := h.addGuest("greedy", "default"), h.addGuest("modest", "default")

@@ -28,7 +28,7 @@ func TestCreateExplainsWhyVMDoesNotStart(t *testing.T) {
 	// Even without a terminal, the reason is printed before the timeout.
 	c.Fill()
 	r := c.Fails(failure.ExitTimeout, []string{"last seen: Pending", "explain far"},
-		"--timeout", "5s", "vm", "create", "far", "--memory", "3000", "--process", "--", "/bin/sleep", "1000")
+		"--timeout", "10s", "vm", "create", "far", "--memory", "3000", "--process", "--", "/bin/sleep", "1000")
 	if n := strings.Count(r.err, "create far: Pending: no host"); n != 1 {
 		t.Errorf("said %d times:\n%s", n, r.err)
 	}

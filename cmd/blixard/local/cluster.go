@@ -107,8 +107,15 @@ func (n *Node) checkReady(members []*blixardv1.Node, needVote bool) error {
 		return fmt.Errorf("%s is in %s", n, status.GetPhase())
 	case status.GetReason() != "":
 		return fmt.Errorf("%s is not ready: %s", n, status.GetReason())
+	case lacksNetwork(status):
+		return fmt.Errorf("%s has not reported its network yet", n)
 	case needVote && status.GetServer() && !status.GetVoter():
 		return fmt.Errorf("%s is not a voter", n)
 	}
 	return nil
+}
+
+// lacksNetwork reports whether a host has not reported its network yet. A deploy would find no host for its VMs.
+func lacksNetwork(status *blixardv1.NodeStatus) bool {
+	return status.GetHost() && status.GetNetworkMode() == blixardv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
 }

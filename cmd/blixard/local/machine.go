@@ -429,7 +429,8 @@ func (m *Machine) awaitReady(ctx context.Context) error {
 		if connect.CodeOf(err) == connect.CodePermissionDenied || IsBehind(err) {
 			return nil
 		}
-		if s := c.GetStatus(); isOnlyNode(c) && (!s.GetQuorum() || s.Nodes[0].GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY) {
+		if s := c.GetStatus(); isOnlyNode(c) &&
+			(!s.GetQuorum() || s.Nodes[0].GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY || lacksNetwork(s.Nodes[0].GetStatus())) {
 			return errors.New("the node can't run VMs yet")
 		}
 		return err

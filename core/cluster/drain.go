@@ -443,11 +443,14 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
-		noRoom := ""
+		noRoom, awaits := "", ""
+		if (stopLocal || n.GetDrain().GetStopLocal()) && owndisk.WaitsForHost(vm) {
+			awaits = service.Relief{Await: service.ReliefFor(vm, otherReplicas(s, vm)).Await}.Clause()
+		}
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal || n.GetDrain().GetStopLocal())}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if h, ok := s.liveTarget(r, vm, nil); ok {
-				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMoveLive.With(s.Node(h.ID).Name, lost)
+				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMoveLive.With(s.Node(h.ID).Name, lost)+awaits
 				list = append(list, m)
 				continue
 			}
@@ -489,7 +492,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
 			m.Message = text.PlanStays.With(s.notLiveClause(vm, noRoom))
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost)
+			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost) + awaits
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = text.PlanHeld.With()
 			if records.HasFinished(vm) {

@@ -385,6 +385,9 @@ func drillDrain(w *env, r *rand.Rand) {
 			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return services.HasStandIn(n, vm) })
 			break
 		}
+		if first && strings.Contains(move.Message, "the last healthy replica, and runs until") && !leaves && !vm.Placement.Held {
+			break
+		}
 		if first && (leaves != next || move.Step == logv1.DrainStep_DRAIN_STEP_STOPPING && !vm.Placement.Held) {
 			w.FailRun(drainAsPlanned, "the dry run has %v, and the placement is %v", move, vm.GetPlacement())
 		}

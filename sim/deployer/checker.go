@@ -2,6 +2,7 @@ package deployer
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -25,6 +26,29 @@ type Checker struct {
 	// By uid: the last restart after which a replica has not been healthy yet, and the entry since which it is healthy.
 	restarts     map[string]restart
 	healthySince map[string]uint64
+	restartedBy  map[string]uint64 // by uid: the session
+	replicas     map[uint64]uint32 // by session: the number that the source asks for
+}
+
+// Planned is emitted before the first change of a deploy.
+type Planned struct{ *Deploy }
+
+// OnPlanned records the source of a deploy.
+func (ck *Checker) OnPlanned(e Planned) {
+	if ck.replicas == nil {
+		ck.replicas = map[uint64]uint32{}
+	}
+	if !e.Options.Rollback {
+		ck.replicas[e.session] = e.Replicas
+	}
+}
+
+// isSurplus reports whether the source of the newest deploy lacks a replica that an earlier one has restarted.
+// The deploy deletes that replica last, and can't wait for it.
+func (ck *Checker) isSurplus(vm *logv1.VM) bool {
+	number, _ := strconv.Atoi(vm.Name[strings.LastIndexByte(vm.Name, '-')+1:])
+	wanted, known := ck.replicas[ck.session]
+	return known && number > int(wanted) && ck.restartedBy[vm.Uid] != ck.session
 }
 
 // restart is the start that a deploy has ended.
@@ -44,7 +68,7 @@ func (ck *Checker) Load(*cluster.State) { ck.restarts = nil }
 func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
 	n, session := &w.Newest, cmd.GetIfSession()
 	if ck.restarts == nil {
-		ck.restarts, ck.healthySince = map[string]restart{}, map[string]uint64{}
+		ck.restarts, ck.healthySince, ck.restartedBy = map[string]restart{}, map[string]uint64{}, map[string]uint64{}
 	}
 	if session != 0 && session < ck.session {
 		w.FailRun(NoMix, "index %d: the deploy %d changes the fleet after the deploy %d has done so", n.Index, session, ck.session)
@@ -60,7 +84,7 @@ func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
 			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
 				ck.checkOthers(w, vm)
 			}
-			ck.restarts[vm.Uid] = startOf(vm)
+			ck.restarts[vm.Uid], ck.restartedBy[vm.Uid] = startOf(vm), session
 		}
 		ended, isRestarted := ck.restarts[vm.Uid]
 		if !isHealthy(vm) || isRestarted && ended == startOf(vm) {
@@ -78,7 +102,7 @@ func isHealthy(vm *logv1.VM) bool {
 
 func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM) {
 	for _, other := range world.SortedValues(w.Newest.VMs) {
-		if _, waits := ck.restarts[other.Uid]; waits && other.Uid != vm.Uid && !other.Deleting {
+		if _, waits := ck.restarts[other.Uid]; waits && other.Uid != vm.Uid && !other.Deleting && !ck.isSurplus(other) {
 			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart", w.Newest.Index, vm.Name, other.Name)
 		}
 	}

@@ -145,6 +145,8 @@ func (d *Deploy) provide(ops []*client.Operation) {
 			d.release("DeployRefused")
 			return
 		}
+		d.user.w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.session, d.Source, d.Options.Rollback))
+		world.Emit(d.user.w, Planned{d})
 		d.rollout = rollout.New(d.plan)
 		d.next(rollout.Result{})
 	})

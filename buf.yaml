@@ -16,3 +16,4 @@ breaking:
     # Servers, and clients of the same version, use these among themselves.
     - proto/blixard/host/v1
     - proto/blixard/log/v1
+    - proto/blixard/web/v1

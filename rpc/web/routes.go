@@ -1,0 +1,107 @@
+package web
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"connectrpc.com/connect"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	v1 "github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+type route struct {
+	procedure string
+	handler   http.Handler
+}
+
+// clusterRoutes returns the calls of the public API that the page uses. Only their messages are passed on, and no headers.
+func clusterRoutes(c *client.Client) []route {
+	api := c.API
+	return []route{
+		unary(v1.AccessServiceCheckAccessProcedure, api.Access.CheckAccess),
+		unary(v1.AddressServiceListAddressesProcedure, api.Address.ListAddresses),
+		unary(v1.ClusterServiceGetClusterProcedure, api.Cluster.GetCluster),
+		unary(v1.ClusterServiceGetSettingsProcedure, api.Cluster.GetSettings),
+		unary(v1.EventServiceListEventsProcedure, api.Event.ListEvents),
+		unary(v1.GuestServiceListVMStatsProcedure, api.Guest.ListVMStats),
+		unary(v1.GuestServiceWriteVMConsoleProcedure, api.Guest.WriteVMConsole),
+		unary(v1.ImageServiceListImagesProcedure, api.Image.ListImages),
+		unary(v1.ImageServiceDeleteImageProcedure, api.Image.DeleteImage),
+		unary(v1.NetworkServiceListNetworksProcedure, api.Network.ListNetworks),
+		unary(v1.NetworkServiceCreateNetworkProcedure, api.Network.CreateNetwork),
+		unary(v1.NetworkServiceDeleteNetworkProcedure, api.Network.DeleteNetwork),
+		unary(v1.NodeServiceListNodesProcedure, api.Node.ListNodes),
+		unary(v1.NodeServiceGetNodeProcedure, api.Node.GetNode),
+		unary(v1.NodeServiceCordonNodeProcedure, api.Node.CordonNode),
+		unary(v1.NodeServiceUncordonNodeProcedure, api.Node.UncordonNode),
+		unary(v1.NodeServicePlanNodeDrainProcedure, api.Node.PlanNodeDrain),
+		unary(v1.NodeServiceDrainNodeProcedure, api.Node.DrainNode),
+		unary(v1.NodeServiceRestoreNodeProcedure, api.Node.RestoreNode),
+		unary(v1.NodeServiceRehearseLossProcedure, api.Node.RehearseLoss),
+		unary(v1.SnapshotServiceListSnapshotsProcedure, api.Snapshot.ListSnapshots),
+		unary(v1.SnapshotServiceCreateSnapshotProcedure, api.Snapshot.CreateSnapshot),
+		unary(v1.SnapshotServiceRestoreSnapshotProcedure, api.Snapshot.RestoreSnapshot),
+		unary(v1.SnapshotServiceCloneSnapshotProcedure, api.Snapshot.CloneSnapshot),
+		unary(v1.SnapshotServiceDeleteSnapshotProcedure, api.Snapshot.DeleteSnapshot),
+		unary(v1.VMServiceGetVMProcedure, api.VM.GetVM),
+		unary(v1.VMServiceExplainVMProcedure, api.VM.ExplainVM),
+		unary(v1.VMServiceStartVMProcedure, api.VM.StartVM),
+		unary(v1.VMServiceStopVMProcedure, api.VM.StopVM),
+		unary(v1.VMServiceRestartVMProcedure, api.VM.RestartVM),
+		unary(v1.VMServicePauseVMProcedure, api.VM.PauseVM),
+		unary(v1.VMServiceResumeVMProcedure, api.VM.ResumeVM),
+		unary(v1.VMServiceMigrateVMProcedure, api.VM.MigrateVM),
+		unary(v1.VMServiceCancelVMMigrationProcedure, api.VM.CancelVMMigration),
+		unary(v1.VMServiceRollbackVMProcedure, api.VM.RollbackVM),
+		unary(v1.VMServiceBuildVMProcedure, api.VM.BuildVM),
+		unary(v1.VMServiceDeleteVMProcedure, api.VM.DeleteVM),
+		unary(v1.VolumeServiceListVolumesProcedure, api.Volume.ListVolumes),
+		unary(v1.VolumeServiceCreateVolumeProcedure, api.Volume.CreateVolume),
+		unary(v1.VolumeServiceUpdateVolumeProcedure, api.Volume.UpdateVolume),
+		unary(v1.VolumeServiceDeleteVolumeProcedure, api.Volume.DeleteVolume),
+
+		unary(v1.AccessServiceCreateTokenProcedure, only(invitesNode, api.Access.CreateToken)),
+		unary(v1.VMServiceCreateVMProcedure, only(runsImage, api.VM.CreateVM)),
+		unary(v1.VMServiceUpdateVMProcedure, only(resizes, api.VM.UpdateVM)),
+
+		stream(v1.ImageServicePullImageProcedure, relay(api.Image.PullImage)),
+		stream(v1.VMServiceStreamVMLogsProcedure, c.FollowLogs),
+		stream(v1.WatchServiceWatchProcedure, inParts(c.FollowResources)),
+	}
+}
+
+type unaryCall[Req, Res any] = func(context.Context, *Req) (*Res, error)
+
+func unary[Req, Res any](procedure string, call unaryCall[Req, Res]) route {
+	return route{procedure, connect.NewUnaryHandlerSimple(procedure, call, handlerOptions())}
+}
+
+// only limits a call to the requests that the page sends. Others could create a lasting login, or share local files with a VM.
+func only[Req, Res any](isAllowed func(*Req) bool, call unaryCall[Req, Res]) unaryCall[Req, Res] {
+	return func(ctx context.Context, req *Req) (*Res, error) {
+		if !isAllowed(req) {
+			return nil, connect.NewError(connect.CodePermissionDenied, errors.New("the web console does not pass this request on"))
+		}
+		return call(ctx, req)
+	}
+}
+
+func invitesNode(r *blixardv1.CreateTokenRequest) bool {
+	return r.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE
+}
+
+func runsImage(r *blixardv1.CreateVMRequest) bool {
+	return r.Spec.GetImage() != nil && len(r.Spec.Shares) == 0
+}
+
+func resizes(r *blixardv1.UpdateVMRequest) bool {
+	for _, path := range r.UpdateMask {
+		if path != "spec.vcpus" && path != "spec.memory_bytes" {
+			return false
+		}
+	}
+	return len(r.UpdateMask) > 0
+}

@@ -25,7 +25,7 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
 	image, refused := sendPull(s, request)
 	code := connect.CodeOf(refused)
-	if code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
+	if code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER || s.NoLocalFiles {
 		return image, refused
 	}
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)

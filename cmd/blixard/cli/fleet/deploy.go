@@ -97,13 +97,20 @@ func (c *DeployCmd) Run(ctx context.Context, flags *session.Flags, open session.
 			return err
 		}
 	}
-	if name := src.fleet.Name; name != "" && !rollout.ValidName(name) {
-		return failure.Usagef("the name of the fleet is %q: use at most 63 letters, digits and hyphens", name)
+	if err := checkFleetName(src.fleet.Name); err != nil {
+		return err
 	}
 	if c.DryRun {
 		return c.deploy(ctx, s, src, 0)
 	}
 	return s.WithLock(rollout.Lock(src.fleet.Name), func(held context.Context, id uint64) error { return c.deploy(held, s, src, id) })
+}
+
+func checkFleetName(name string) error {
+	if name != "" && !rollout.ValidName(name) {
+		return failure.Usagef("the name of the fleet is %q: use at most 63 letters, digits and hyphens", name)
+	}
+	return nil
 }
 
 func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
@@ -147,7 +154,7 @@ func (c *DeployCmd) propose(s *session.Session, src *source, confirmed *blixardv
 	c.printPlan(textOutput(s), src, text)
 	acts := !c.DryRun && (text.Changes || c.refreshedLater(src) != nil)
 	if err = firstObstacle(plan); err == nil && acts && (confirmed == nil || !slices.Equal(text.Warnings, confirmed.Warnings)) {
-		err = confirm(s, text)
+		err = src.confirm(s, text)
 	}
 	return plan, text, err
 }

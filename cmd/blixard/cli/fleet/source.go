@@ -35,6 +35,8 @@ type source struct {
 	nix     *localNix // with --build-here
 	// unreadable is as in EvaluateFlakeResponse.
 	unreadable []string
+	// confirm returns an error unless the user accepts a plan.
+	confirm func(*session.Session, *blixardv1.DeployPlan) error
 }
 
 func (src *source) noun() string {
@@ -94,7 +96,7 @@ func realPath(path string) string {
 
 // openSource finds the source, and reads it as far as that needs no cluster.
 func (c *DeployCmd) openSource(ctx context.Context) (*source, error) {
-	src := &source{fleet: &rollout.Fleet{Name: c.Fleet}}
+	src := &source{fleet: &rollout.Fleet{Name: c.Fleet}, confirm: confirm}
 	if !c.usesServices() && c.Fleet != "" && c.Source == "" && len(c.File) == 0 {
 		return src, nil
 	}

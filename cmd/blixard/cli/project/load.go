@@ -55,7 +55,7 @@ type Options struct {
 }
 
 // Load reads compose files or spec files.
-func Load(ctx context.Context, o Options) (fleet *specfile.Fleet, err error) {
+func Load(ctx context.Context, o Options) (*specfile.Fleet, error) {
 	isSpec := IsSpecFile(o.Files[0])
 	if slices.ContainsFunc(o.Files, func(path string) bool { return IsSpecFile(path) != isSpec }) {
 		return nil, failure.Usagef("compose files can't be combined with spec files")
@@ -71,20 +71,30 @@ func Load(ctx context.Context, o Options) (fleet *specfile.Fleet, err error) {
 		return nil, failure.Usagef("%v", cmp.Or(badFile, badEnvFile, err))
 	}
 	m.dir = filepath.Dir(files[0])
+	fleet, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
+	if err != nil {
+		return nil, err
+	}
+	fleet.Paths = m.paths()
+	return fleet, linkBuilds(fleet)
+}
+
+// LoadPasted reads the text of one file, which can use neither other files nor the environment. The name may be empty.
+func LoadPasted(ctx context.Context, text string, isCompose bool, name string) (*specfile.Fleet, error) {
+	return read(ctx, specfile.Pasted(text), !isCompose, compose.Options{Files: []string{specfile.PastedFile}, Name: name})
+}
+
+func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Options) (fleet *specfile.Fleet, err error) {
 	if isSpec {
-		fleet, err = specfile.ReadFleet(m, files...)
-		fleet.Name = cmp.Or(o.Name, fleet.Name, compose.DefaultName(m.dir))
+		fleet, err = specfile.ReadFleet(m, o.Files...)
+		fleet.Name = cmp.Or(o.Name, fleet.Name, compose.DefaultName(fleet.Dir))
 	} else {
-		fleet, err = compose.Load(ctx, m, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
+		fleet, err = compose.Load(ctx, m, o)
 	}
 	if err == nil {
 		err = compose.Validate(fleet)
 	}
-	if err != nil {
-		return nil, explain(err)
-	}
-	fleet.Paths = m.paths()
-	return fleet, linkBuilds(fleet)
+	return fleet, explain(err)
 }
 
 // explain turns the mistakes of a project into one failure. Their texts may come from a stranger.

@@ -3,9 +3,11 @@ package session
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,7 +24,10 @@ type Session struct {
 	*client.Client
 	*output.Terminal
 	Flags *Flags
-	tls   *mtls.TLS
+	// NoLocalFiles forbids reading the user's logins for registries.
+	NoLocalFiles bool
+
+	tls *mtls.TLS
 	// parent is the context of the command. ctx is derived from it, and expires after timeLimit.
 	ctx, parent context.Context
 	cancel      context.CancelFunc
@@ -79,6 +84,15 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 		s.renewCertificate()
 	}
 	return s, nil
+}
+
+// ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.
+func (s *Session) ForWeb(ctx context.Context, out io.Writer) (web *Session, end func()) {
+	t := &output.Terminal{In: strings.NewReader(""), Out: out, Err: out, Format: output.FormatTable}
+	web = &Session{Client: s.Client, Terminal: t, Flags: s.Flags, NoLocalFiles: true, tls: s.tls, parent: ctx, cancel: func() {}}
+	web.RestartTimeout(s.Flags.TimeLimit())
+	web.ExtendTimeout(BuildTimeout)
+	return web, func() { web.cancel() }
 }
 
 // Credentials returns those of the session, or nil at the socket of a node.

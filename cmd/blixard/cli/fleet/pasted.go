@@ -1,0 +1,97 @@
+package fleet
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/project"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/rollout"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
+	"github.com/blixard/blixard/rpc/deploy"
+)
+
+// PastedDeployer runs 'blixard deploy' for the web console.
+type PastedDeployer struct{ Session *session.Session }
+
+// defaultDeploy returns the command without flags.
+func defaultDeploy() *DeployCmd { return &DeployCmd{BootCheck: true, BootTimeout: 5 * time.Minute} }
+
+// Plan returns the plan of --dry-run.
+func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
+	s, end := d.Session.ForWeb(ctx, io.Discard)
+	defer end()
+	src, err := openPasted(ctx, pasted)
+	if err == nil {
+		err = defaultDeploy().resolve(s, src)
+	}
+	if err != nil {
+		return nil, apiError(err)
+	}
+	plan, text, err := defaultDeploy().plan(s, src)
+	if err != nil {
+		return nil, apiError(err)
+	}
+	return &webv1.PlanDeployResponse{Plan: text, Obstacle: errorDetail(firstObstacle(plan))}, nil
+}
+
+// Deploy executes the accepted plan.
+func (d PastedDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error {
+	s, end := d.Session.ForWeb(d.Session.CommandContext(), output)
+	defer end()
+	src, err := openPasted(s.Context(), req.Source)
+	if err != nil {
+		return apiError(err)
+	}
+	src.confirm = func(_ *session.Session, plan *blixardv1.DeployPlan) error {
+		if slices.EqualFunc(plan.Items, req.Accepted.GetItems(), isSameChange) && slices.Equal(plan.Warnings, req.Accepted.GetWarnings()) {
+			return nil
+		}
+		return &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was deployed", Next: "show the plan again"}
+	}
+	return apiError(s.WithLock(rollout.Lock(src.fleet.Name), func(held context.Context, id uint64) error {
+		return defaultDeploy().deploy(held, s, src, id)
+	}))
+}
+
+// isSameChange ignores the details of two items, because each plan chooses hosts and free ports again.
+func isSameChange(a, b *blixardv1.DeployItem) bool {
+	return a.Kind == b.Kind && a.Name == b.Name && a.State == b.State
+}
+
+func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {
+	p, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetFleet())
+	if err != nil {
+		return nil, err
+	}
+	return &source{fleet: deploy.FleetOf(p), project: p, origin: "the web console"}, checkFleetName(p.Name)
+}
+
+// errorDetail returns the three lines of a command's failure in the form of the API, or nil.
+func errorDetail(err error) *blixardv1.Error {
+	if err == nil {
+		return nil
+	}
+	f := failure.AsFailure(err)
+	return &blixardv1.Error{Message: strings.TrimSpace(f.What + "\n" + f.Why), Advice: f.Next}
+}
+
+func apiError(err error) error {
+	detail := errorDetail(err)
+	if detail == nil {
+		return nil
+	}
+	refusal := connect.NewError(connect.CodeFailedPrecondition, errors.New(detail.Message))
+	if encoded, err := connect.NewErrorDetail(detail); err == nil {
+		refusal.AddDetail(encoded)
+	}
+	return refusal
+}

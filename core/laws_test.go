@@ -21,6 +21,7 @@ var layers = []string{
 
 	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
 	"cmd/blixard/cli cmd/blixard/cli/clitest",
+	"cmd/blixard/cli/browser",
 	"cmd/blixard/cli/vm cmd/blixard/cli/storage cmd/blixard/cli/cluster cmd/blixard/cli/fleet",
 	"cmd/blixard/cli/project",
 	"cmd/blixard/cli/draft cmd/blixard/cli/backupfile cmd/blixard/cli/docker",
@@ -43,7 +44,7 @@ var layers = []string{
 
 	"rpc/rpctest",
 	"rpc",
-	"rpc/api",
+	"rpc/api rpc/web",
 	"rpc/hostapi",
 	"rpc/gate",
 	"rpc/backend rpc/client/* rpc/compose rpc/deploy",
@@ -84,7 +85,7 @@ var layers = []string{
 var forbiddenImports = []struct{ from, to, reason string }{
 	{"sim sim/*", "rpc rpc/*", "the simulator runs the code below the I/O line"},
 	{"cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim", "sim sim/*", "production has no simulator and no planted bugs"},
-	{"cmd/blixard/cli cmd/blixard/cli/* rpc/specfile rpc/compose", "proto/blixard/log/*", "commands and spec files use the public API"},
+	{"cmd/blixard/cli cmd/blixard/cli/* rpc/specfile rpc/compose rpc/web", "proto/blixard/log/*", "commands and spec files use the public API"},
 	{"rpc/client rpc/client/* rpc/mtls", "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr", "other programs import these packages"},
 	{"cmd/blixard-guest", "vmm/guest/testparams vmm/guest/marks", "the agent in users' VMs has no test behaviour"},
 	{

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/browser"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/fleet"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -60,6 +61,7 @@ type rootCmd struct {
 	Kernel   storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`
 	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address  cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
+	Web      browser.WebCmd      `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
 	Up       cluster.UpCmd       `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
 	Serve    cluster.ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
 	Shutdown cluster.ShutdownCmd `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`

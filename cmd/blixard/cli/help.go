@@ -22,7 +22,7 @@ Examples:
 // commonHelp has the commands and flags that 'blixard --help' lists.
 var commonHelp = []string{
 	"run", "exec", "cp", "ps", "logs", "stop", "start", "rm", "images", "pull", "deploy", "vm", "node", "volume", "network",
-	"up", "serve", "doctor", "cluster", "login", "version", "--help", "--server", "--output", "--timeout", "--wait", "--yes",
+	"web", "up", "serve", "doctor", "cluster", "login", "version", "--help", "--server", "--output", "--timeout", "--wait", "--yes",
 }
 
 // prepareHelp translates 'help COMMAND' to --help. For --help without a command, it hides the rarer commands and flags.

@@ -1,0 +1,49 @@
+package browser
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+)
+
+// loginFile is the path of a page that leads to the login URL. Other users could read that URL in the arguments of a browser.
+type loginFile string
+
+const loginPage = `<!doctype html>
+<title>Blixard</title>
+<meta http-equiv="refresh" content="0; url=%s">
+`
+
+func writeLoginFile(loginURL string) (loginFile, error) {
+	dir, err := filepath.Abs(os.TempDir())
+	if err != nil {
+		return "", err
+	}
+	f, err := os.CreateTemp(dir, "blixard-login-*.html") // with the mode 0600
+	if err != nil {
+		return "", err
+	}
+	_, err = fmt.Fprintf(f, loginPage, loginURL)
+	if err = cmp.Or(err, f.Close()); err != nil {
+		os.Remove(f.Name())
+	}
+	return loginFile(f.Name()), err
+}
+
+func (f loginFile) url() string { return (&url.URL{Scheme: "file", Path: string(f)}).String() }
+
+func (f loginFile) remove() { os.Remove(string(f)) }
+
+// open runs the user's browser, and reports a failure to w.
+func (f loginFile) open(w io.Writer) {
+	cmd := exec.Command(cmp.Or(os.Getenv("BROWSER"), "xdg-open"), f.url())
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Ctrl-C must not end the browser
+	if err := cmd.Run(); err != nil {
+		fmt.Fprintf(w, "Cannot start a browser (%v). Open the file yourself.\n", err)
+	}
+}

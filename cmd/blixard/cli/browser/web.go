@@ -1,0 +1,94 @@
+// Package browser has the command 'blixard web'.
+package browser
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/fleet"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/web"
+)
+
+// WebCmd is 'blixard web'.
+type WebCmd struct {
+	Port uint16 `placeholder:"PORT" help:"Port on 127.0.0.1 (default: a free one)."`
+	Open bool   `negatable:"" default:"true" help:"Open the login file with the program in BROWSER, or with xdg-open."`
+}
+
+func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
+	page, ok := web.EmbeddedPage()
+	if !ok {
+		return &failure.Failure{Code: failure.ExitError, What: "this program was built without the web console",
+			Why: "'go build' does not build the page", Next: "install Node.js 20 or newer with npm, and run scripts/build in Blixard's source"}
+	}
+	if flags.RequestID != "" || !flags.Wait {
+		return failure.Usagef("the console makes many changes, so it supports neither --request-id nor --no-wait")
+	}
+	config := web.Config{Page: page, Flags: clusterFlags(flags)} // open adds the default servers to the flags
+	s, err := open()
+	if err != nil {
+		return err
+	}
+	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{}); err != nil {
+		return err
+	}
+	listener, err := net.Listen("tcp4", fmt.Sprint("127.0.0.1:", c.Port))
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitError, What: "cannot open the port of the console", Why: err.Error(), Next: "choose another --port"}
+	}
+	defer listener.Close()
+
+	var login loginFile
+	config.Client, config.Deployer = s.Client, fleet.PastedDeployer{Session: s}
+	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
+	config.OnLogin = func() {
+		login.remove()
+		fmt.Fprintln(s.Err, "A browser has logged in. Ctrl-C ends the console.")
+	}
+	handler, url := web.New(config)
+	if login, err = writeLoginFile(url); err != nil {
+		return &failure.Failure{Code: failure.ExitError, What: "cannot write the login file", Why: err.Error(), Next: "set TMPDIR to a writable directory"}
+	}
+	defer login.remove()
+	fmt.Fprintf(s.Out, "The console is at http://%s. This file logs one browser in:\n  %s\n", config.Address, login.url())
+	if c.Open {
+		go login.open(s.Err)
+	}
+	return serve(ctx, listener, handler)
+}
+
+// serve returns when ctx has ended, and the deploys have released their locks.
+func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
+	server := &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
+		BaseContext: func(net.Listener) context.Context { return ctx }}
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }()
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+	}
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+	defer cancel()
+	_ = server.Shutdown(grace) // the end of the process closes the remaining connections
+	return nil
+}
+
+// clusterFlags returns the flags that have chosen the cluster, for the command lines that the page shows.
+func clusterFlags(f *session.Flags) (flags []string) {
+	if f.Context != "" {
+		flags = append(flags, "--context="+f.Context)
+	}
+	if servers := strings.Join(f.Server, ","); servers != "" && servers != os.Getenv("BLIXARD_SERVER") {
+		flags = append(flags, "--server="+servers)
+	}
+	return flags
+}

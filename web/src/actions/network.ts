@@ -1,0 +1,36 @@
+import { Role } from "@api/access";
+import type { Network } from "@api/network";
+import { api } from "../api/client";
+import { flag } from "../text/shell";
+import { action, identity } from "./action";
+
+export const createNetwork = action({
+  verb: "Create",
+  object: "a network",
+  role: Role.ADMIN,
+  effect: "The VMs of a network reach each other, and no other network.",
+  fields: {
+    name: { label: "Name", required: true },
+    cidr: { label: "IPv4 range", placeholder: "A free /22" },
+    internal: { label: "Give the VMs no way out", type: "checkbox" },
+  },
+  command: ({ name, cidr, internal }) => [
+    "network",
+    "create",
+    name || "NAME",
+    ...(cidr ? [cidr] : []),
+    ...flag("--internal", !!internal),
+  ],
+  run: ({ name, cidr, internal }) => api.network.createNetwork({ name, spec: { cidr, internal: !!internal } }),
+});
+
+export const deleteNetwork = (network: Network) =>
+  action({
+    verb: "Delete",
+    object: network.name,
+    role: Role.ADMIN,
+    effect: "The network is deleted, unless a VM has one of its addresses.",
+    destroys: network.name,
+    command: () => ["network", "delete", network.name],
+    run: () => api.network.deleteNetwork(identity(network)),
+  });

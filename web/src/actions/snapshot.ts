@@ -1,0 +1,46 @@
+import { SnapshotPhase, type Snapshot } from "@api/snapshot";
+import type { VM } from "@api/vm";
+import { api } from "../api/client";
+import { editorOf } from "../model/vm";
+import { action, identity } from "./action";
+
+export const takeSnapshot = (vm: VM) =>
+  action({
+    verb: "Take snapshot",
+    object: `of ${vm.name}`,
+    role: editorOf(vm),
+    effect: "The host saves the memory and the disks. The guest is paused meanwhile.",
+    fields: { name: { label: "Name", required: true } },
+    command: ({ name }) => ["snapshot", "create", vm.name, name || "NAME"],
+    run: ({ name }) => api.snapshot.createSnapshot({ vm: vm.name, name }),
+  });
+
+export function snapshotActions(vm: VM, snapshot: Snapshot) {
+  const common = { object: snapshot.name, role: editorOf(vm) };
+  const restore = action({
+    ...common,
+    verb: "Restore",
+    effect: `The VM ${vm.name} returns to this snapshot. All later changes of its disks are lost.`,
+    destroys: vm.name,
+    command: () => ["snapshot", "restore", snapshot.name],
+    run: () => api.snapshot.restoreSnapshot(identity(snapshot)),
+  });
+  const clone = action({
+    ...common,
+    verb: "Clone",
+    effect: "A new VM boots from the disks of the snapshot.",
+    fields: { name: { label: "Name of the new VM", required: true } },
+    command: ({ name }) => ["vm", "clone", snapshot.name, name || "NAME"],
+    run: ({ name }) => api.snapshot.cloneSnapshot({ ...identity(snapshot), vm: name }),
+  });
+  const remove = action({
+    ...common,
+    verb: "Delete",
+    effect: "The snapshot is deleted permanently.",
+    destroys: snapshot.name,
+    command: () => ["snapshot", "delete", snapshot.name],
+    run: () => api.snapshot.deleteSnapshot(identity(snapshot)),
+  });
+  const isReady = snapshot.status?.phase === SnapshotPhase.READY;
+  return [isReady && clone, isReady && snapshot.spec?.vmUid === vm.uid && restore, remove];
+}

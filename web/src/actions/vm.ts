@@ -1,0 +1,150 @@
+import { Role } from "@api/access";
+import { OnHostLoss } from "@api/spec";
+import { DesiredState, type VM } from "@api/vm";
+import { api } from "../api/client";
+import { editorOf, hostOf, isMoving, isNixOS, isRunning, memoryOf } from "../model/vm";
+import { nodes } from "../state/cluster";
+import { MiB } from "../text/format";
+import { flag } from "../text/shell";
+import { action, identity, type Action, type Field } from "./action";
+
+const restartField: Field = { label: "Restart the VM now", type: "checkbox" };
+
+/** Returns the actions that fit the state of a VM. */
+export function vmActions(vm: VM) {
+  if (vm.desiredState === DesiredState.DELETED) return [];
+  const hasEnded = vm.desiredState === DesiredState.STOPPED || !!vm.status?.finished;
+  const isPaused = vm.desiredState === DesiredState.PAUSED;
+  return [
+    hasEnded && power(vm, "Start", api.vm.startVM, "The VM starts with its newest spec."),
+    !hasEnded && stop(vm),
+    !hasEnded &&
+      power(vm, "Restart", api.vm.restartVM, "The VM shuts down, and starts on the same host with its newest spec."),
+    isRunning(vm) && !isPaused && power(vm, "Pause", api.vm.pauseVM, "The guest stops running, and keeps its memory."),
+    isPaused && power(vm, "Resume", api.vm.resumeVM, "The guest continues where it was paused."),
+    isMoving(vm) ? cancelMove(vm) : move(vm),
+    resize(vm),
+    isNixOS(vm) && rebuild(vm),
+    remove(vm),
+  ];
+}
+
+const power = (vm: VM, verb: string, call: (request: { name: string }) => Promise<VM>, effect: string) =>
+  action({
+    verb,
+    object: vm.name,
+    role: Role.OPERATOR,
+    effect,
+    command: () => ["vm", verb.toLowerCase(), vm.name],
+    run: () => call(identity(vm)),
+  });
+
+function stop(vm: VM): Action {
+  const usual = action({
+    verb: "Stop",
+    object: vm.name,
+    role: Role.OPERATOR,
+    effect: "The VM shuts down. Its disks are kept.",
+    fields: { kill: { label: "Kill the VM, without time to shut down", type: "checkbox" } },
+    command: ({ kill }) => (kill ? ["kill", vm.name] : ["vm", "stop", vm.name]),
+    run: ({ kill }) => api.vm.stopVM({ ...identity(vm), stopGrace: kill ? {} : undefined }),
+  });
+  if (!vm.spec?.deleteAfterEnd) return usual;
+  const role = editorOf(vm) === Role.ADMIN ? Role.ADMIN : usual.role;
+  return { ...usual, role, destroys: vm.name, effect: "This VM is deleted with its disks when it stops." };
+}
+
+const move = (vm: VM) =>
+  action({
+    verb: "Move",
+    object: vm.name,
+    role: Role.OPERATOR,
+    effect:
+      vm.effectiveSpec?.onHostLoss === OnHostLoss.REPLACE
+        ? "The VM moves to another host. If it is stopped for that, it starts with new disks, and its old ones are left behind."
+        : "The VM moves to another host.",
+    fields: {
+      to: {
+        label: "Target",
+        placeholder: "The host with the most free resources",
+        options: nodes.value.filter((node) => node.status?.host && node.name !== hostOf(vm)).map((node) => node.name),
+      },
+      offline: { label: "Stop the VM, and start it on the target", type: "checkbox" },
+    },
+    command: ({ to, offline }) => ["vm", "move", vm.name, ...flag("--to", to), ...flag("--offline", !!offline)],
+    run: ({ to, offline }) => api.vm.migrateVM({ ...identity(vm), node: to, offline: !!offline }),
+  });
+
+const cancelMove = (vm: VM) =>
+  action({
+    verb: "Cancel move",
+    object: `of ${vm.name}`,
+    role: Role.OPERATOR,
+    effect: "The VM stays on its host, unless the guest has already left.",
+    command: () => ["vm", "move", vm.name, "--cancel"],
+    run: () => api.vm.cancelVMMigration({ ...identity(vm), migrationId: vm.status?.migration?.id }),
+  });
+
+function resize(vm: VM) {
+  return action({
+    verb: "Resize",
+    object: vm.name,
+    role: editorOf(vm),
+    effect: "Memory changes at once, up to the amount at the last start. All else takes effect at the next start.",
+    fields: {
+      memory: { label: "Memory in MiB", type: "number", initial: String(memoryOf(vm) / Number(MiB)) },
+      cpus: { label: "vCPUs", type: "number", initial: String(vm.effectiveSpec?.vcpus) },
+      restart: restartField,
+    },
+    command: ({ memory, cpus, restart }) => [
+      "vm",
+      "resize",
+      vm.name,
+      "--memory",
+      `${memory}MiB`,
+      "--cpus",
+      cpus,
+      ...flag("--restart", !!restart),
+    ],
+    run: ({ memory, cpus, restart }) =>
+      api.vm.updateVM({
+        ...identity(vm),
+        spec: { memoryBytes: BigInt(memory) * MiB, vcpus: Number(cpus) },
+        updateMask: ["spec.memory_bytes", "spec.vcpus"],
+        restart: !!restart,
+      }),
+  });
+}
+
+const rebuild = (vm: VM) =>
+  action({
+    verb: "Rebuild",
+    object: vm.name,
+    role: Role.ADMIN,
+    effect: "The host builds the system again, from the newest version of all inputs.",
+    fields: { restart: { label: "Restart the VM with the new build", type: "checkbox" } },
+    command: ({ restart }) => ["vm", "build", vm.name, "--refresh", ...flag("--restart", !!restart)],
+    run: ({ restart }) => api.vm.buildVM({ ...identity(vm), refresh: true, restart: !!restart }),
+  });
+
+export const rollBack = (vm: VM, generation: number) =>
+  action({
+    verb: "Roll back",
+    object: `${vm.name} to generation ${generation}`,
+    role: editorOf(vm),
+    effect: "The earlier spec takes effect at the next start.",
+    fields: { restart: restartField },
+    command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--restart", !!restart)],
+    run: ({ restart }) => api.vm.rollbackVM({ ...identity(vm), generation, restart: !!restart }),
+  });
+
+const remove = (vm: VM) =>
+  action({
+    verb: "Delete",
+    object: vm.name,
+    role: editorOf(vm),
+    effect: "The VM and its disks are deleted permanently. Volumes are kept.",
+    destroys: vm.name,
+    command: () => ["vm", "delete", vm.name],
+    run: () => api.vm.deleteVM(identity(vm)),
+  });

@@ -1,0 +1,72 @@
+import type { VM } from "@api/vm";
+import { computed } from "@preact/signals";
+import { fleetOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
+import { nodes, vms } from "../state/cluster";
+import { param } from "../state/route";
+import { labelTexts } from "../text/format";
+import { Badge } from "../ui/Badge";
+import { Choice, Search } from "../ui/Params";
+import type { Filter } from "./picture";
+
+/** The search finds the values that don't fit into a menu. */
+const maxOptions = 200;
+
+/** Computes a value once for each version of a VM. */
+function cached<T>(compute: (vm: VM) => T) {
+  const values = new WeakMap<VM, T>();
+  return (vm: VM) => values.get(vm) ?? values.set(vm, compute(vm)).get(vm)!;
+}
+
+const labelsOf = cached((vm) => labelTexts(vm.labels));
+const searchTextOf = cached((vm) => {
+  const addresses = vm.status?.interfaces.map((i) => i.address);
+  return `${vm.name} ${hostOf(vm)} ${fleetOf(vm)} ${sourceOf(vm)} ${addresses} ${labelsOf(vm)}`.toLowerCase();
+});
+
+/** Returns the filter in the URL, if there is one. */
+export function currentFilter(): Filter | undefined {
+  const [search = "", fleet, label, state, host = ""] = ["q", "fleet", "label", "state", "host"].map(param);
+  if (!(search || fleet || label || state || host)) return undefined;
+  const words = search.toLowerCase().match(/\S+/g) ?? [];
+  const matches = (vm: VM) =>
+    (!host || hostOf(vm) === host) &&
+    (!fleet || fleetOf(vm) === fleet) &&
+    (!state || vmState(vm).text === state) &&
+    (!label || labelsOf(vm).includes(label)) &&
+    words.every((word) => searchTextOf(vm).includes(word));
+  return { host, matches };
+}
+
+const stateCounts = computed(() => {
+  const groups = Map.groupBy(vms.value, vmState);
+  return vmStates.map((state) => ({ ...state, count: groups.get(state)?.length })).filter((state) => state.count);
+});
+
+const distinct = (values: string[]) => [...new Set(values)].sort().slice(0, maxOptions);
+
+export function Filters() {
+  const names = nodes.value.map((node) => node.name);
+  return (
+    <div class="filters" role="search">
+      <Search label="Search VMs" />
+      <Choice name="fleet" label="Fleet" none="All fleets" options={distinct(vms.value.map(fleetOf))} />
+      <Choice name="label" label="Label" none="All labels" options={distinct(vms.value.flatMap(labelsOf))} />
+      <Choice name="state" label="State" none="All states" options={stateCounts.value.map((state) => state.text)} />
+      <Choice name="host" label="Host" none="All hosts" options={names} />
+      <label class="what-if">
+        What if you lose
+        <Choice name="lose" label="What if you lose" none="no node" options={names} />
+      </label>
+    </div>
+  );
+}
+
+export function Legend() {
+  return (
+    <div class="words">
+      {stateCounts.value.map(({ text, tone, count }) => (
+        <Badge tone={tone} text={`${count?.toLocaleString("en")} ${text.toLowerCase()}`} />
+      ))}
+    </div>
+  );
+}

@@ -1,0 +1,59 @@
+import type { Loss } from "@api/node";
+import { setParam } from "../state/route";
+import { capitalize, count, seconds } from "../text/format";
+import { Badge } from "../ui/Badge";
+import { hostLink, vmLink } from "../ui/links";
+import { Section } from "../ui/Section";
+import { Table } from "../ui/Table";
+import { outcomeOf } from "./picture";
+
+export function ForecastSummary({ loss }: { loss: Loss }) {
+  const moved = loss.vms.filter((fate) => fate.target).length;
+  const down = loss.vms.filter((fate) => outcomeOf(fate).tone === "bad").length;
+  return (
+    <div class={`note with-button ${loss.survives ? "busy" : "bad"}`}>
+      <p role="status">
+        <strong>Forecast.</strong> Without {loss.name}, {count(moved, "VM")} would restart elsewhere, and{" "}
+        {down || "none"} would be down. The quorum would {loss.quorum ? "remain" : "end"}.
+      </p>
+      <button class="quiet" onClick={() => setParam("lose", "")}>
+        Back to the present
+      </button>
+    </div>
+  );
+}
+
+export function ForecastTable({ loss }: { loss: Loss }) {
+  const lists = {
+    "Floating addresses": loss.addresses.map(({ address, target }) => `${address} on ${target || "no host"}`),
+    "Unavailable volumes": loss.unavailableVolumes,
+    "With fewer copies": loss.degradedVolumes,
+    "Then required for the quorum": loss.criticalServers,
+    "Assumed to stay away": loss.absentNodes,
+  };
+  return (
+    <Section title={`After the loss of ${loss.name}`} command={["rehearse", "--lose", loss.name]}>
+      <Table
+        label="Forecast"
+        rows={loss.vms}
+        empty="No VM is affected."
+        wide="Reason"
+        columns={{
+          VM: (fate) => vmLink(fate.vm),
+          Outcome: (fate) => <Badge {...outcomeOf(fate)} />,
+          "New host": (fate) => hostLink(fate.target),
+          After: (fate) => fate.delay && `${Math.ceil(seconds(fate.delay))} s`,
+          Reason: (fate) => capitalize(fate.message),
+        }}
+      />
+      {Object.entries(lists).map(
+        ([title, names]) =>
+          names.length > 0 && (
+            <p>
+              <span class="muted">{title}:</span> {names.join(", ")}
+            </p>
+          ),
+      )}
+    </Section>
+  );
+}

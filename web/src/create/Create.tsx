@@ -1,0 +1,35 @@
+import { Role } from "@api/access";
+import { hasRole } from "../state/status";
+import { Page } from "../ui/Section";
+import { Tabs } from "../ui/Tabs";
+import { FromFile } from "./FromFile";
+import { FromImage } from "./FromImage";
+
+const imageURL = "#/create";
+const fileURL = "#/create/file";
+
+export function Create({ tab }: { tab: string }) {
+  const mayDeploy = hasRole(Role.ADMIN);
+  const isFile = mayDeploy && tab === "file";
+  if (!hasRole(Role.EDITOR))
+    return (
+      <Page title="Create">
+        <p class="empty">Only editors and admins may create VMs.</p>
+      </Page>
+    );
+  return (
+    <Page title="Create">
+      {mayDeploy && (
+        <Tabs
+          label="Source"
+          current={isFile ? fileURL : imageURL}
+          links={[
+            ["From an image", imageURL],
+            ["From a file", fileURL],
+          ]}
+        />
+      )}
+      {isFile ? <FromFile /> : <FromImage />}
+    </Page>
+  );
+}

@@ -1,0 +1,54 @@
+import type { Event } from "@api/event";
+import type { Tone } from "../model/vm";
+import { events, nodes } from "../state/cluster";
+import { param } from "../state/route";
+import { time } from "../text/format";
+import { flag } from "../text/shell";
+import { Badge } from "../ui/Badge";
+import { hostLink, vmLink } from "../ui/links";
+import { Choice, Search } from "../ui/Params";
+import { Page } from "../ui/Section";
+import { Table } from "../ui/Table";
+
+export function Events() {
+  const [node, search] = [param("node"), param("q").toLowerCase()];
+  const matches = (e: Event) =>
+    (!node || e.node === node) &&
+    `${e.type} ${e.vm} ${e.node} ${e.message} ${e.principal}`.toLowerCase().includes(search);
+  return (
+    <Page title="Events" command={["events", "--follow", ...flag("--node", node)]}>
+      <div class="filters" role="search">
+        <Search label="Search events" />
+        <Choice name="node" label="Node" none="All nodes" options={nodes.value.map(({ name }) => name)} />
+      </div>
+      <EventTable events={events.value.filter(matches)} />
+    </Page>
+  );
+}
+
+function toneOf({ type }: Event): Tone {
+  if (/Fail|Lost|Fenced|Unhealthy|Crash/.test(type)) return "bad";
+  if (/Suspect|Unreachable|Absent|Unschedulable/.test(type)) return "warn";
+  return /Running|Started|Healthy|Ready/.test(type) ? "good" : "idle";
+}
+
+/** Events, with the newest on top. */
+export function EventTable({ events }: { events: Event[] }) {
+  return (
+    <Table
+      label="Events"
+      rows={events.toReversed()}
+      keyOf={(e) => `${e.revision} ${e.type} ${e.vm} ${e.message}`}
+      empty="No events."
+      wide="Message"
+      columns={{
+        Time: (e) => <span class="muted">{time(e.time)}</span>,
+        Event: (e) => <Badge tone={toneOf(e)} text={e.type} />,
+        VM: (e) => vmLink(e.vm),
+        Node: (e) => hostLink(e.node),
+        Message: (e) => e.message,
+        User: (e) => e.principal,
+      }}
+    />
+  );
+}

@@ -1,0 +1,67 @@
+import { AddressPhase } from "@api/address";
+import { Actions } from "../actions/Actions";
+import { createNetwork, deleteNetwork } from "../actions/network";
+import { allPages, api } from "../api/client";
+import { useQuery } from "../state/query";
+import { enumText } from "../text/format";
+import { Answer } from "../ui/Answer";
+import { hostLink } from "../ui/links";
+import { Page, Section } from "../ui/Section";
+import { Table } from "../ui/Table";
+
+export function Networks() {
+  const query = useQuery((options) =>
+    allPages(
+      (pageToken) => api.network.listNetworks({ pageToken }, options),
+      (page) => page.networks,
+    ),
+  );
+  return (
+    <>
+      <Page title="Networks" command={["network", "list"]} tools={<Actions of={[createNetwork]} />}>
+        <Answer to={query}>
+          {(networks) => (
+            <Table
+              label="Networks"
+              rows={networks}
+              keyOf={(network) => network.uid}
+              columns={{
+                Name: (network) => network.name,
+                Kind: ({ spec }) => (spec?.bridge ? `Bridge ${spec.bridge}` : spec?.internal ? "Internal" : "Routed"),
+                IPv4: ({ spec }) => spec?.cidr,
+                IPv6: ({ status }) => status?.cidr6,
+                "Addresses in use": ({ status }) => `${status?.usedAddresses} of ${status?.addressCount}`,
+              }}
+              actions={(network) => <Actions of={[network.name !== "default" && deleteNetwork(network)]} />}
+            />
+          )}
+        </Answer>
+      </Page>
+      <FloatingAddresses />
+    </>
+  );
+}
+
+function FloatingAddresses() {
+  const query = useQuery((options) => api.address.listAddresses({}, options));
+  return (
+    <Section title="Floating addresses" command={["address", "list"]}>
+      <Answer to={query}>
+        {({ addresses }) => (
+          <Table
+            label="Floating addresses"
+            rows={addresses}
+            empty="None. A floating address offers all published ports, and moves when its host is lost."
+            wide="Notes"
+            columns={{
+              Address: ({ address }) => address,
+              State: ({ status }) => enumText(AddressPhase, status?.phase),
+              Host: ({ status }) => hostLink(status?.node),
+              Notes: ({ status }) => status?.message,
+            }}
+          />
+        )}
+      </Answer>
+    </Section>
+  );
+}

@@ -1,0 +1,71 @@
+import { Role } from "@api/access";
+import { HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
+
+/** The colour of a state. */
+export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
+
+export interface State {
+  text: string;
+  tone: Tone;
+}
+
+const phases = new Map<VMPhase, State>([
+  [VMPhase.VM_PHASE_RUNNING, { text: "Running", tone: "good" }],
+  [VMPhase.VM_PHASE_PENDING, { text: "Pending", tone: "busy" }],
+  [VMPhase.VM_PHASE_BUILDING, { text: "Building", tone: "busy" }],
+  [VMPhase.VM_PHASE_STARTING, { text: "Starting", tone: "busy" }],
+  [VMPhase.VM_PHASE_STOPPING, { text: "Stopping", tone: "busy" }],
+  [VMPhase.VM_PHASE_DELETING, { text: "Deleting", tone: "busy" }],
+  [VMPhase.VM_PHASE_PAUSED, { text: "Paused", tone: "idle" }],
+  [VMPhase.VM_PHASE_STOPPED, { text: "Stopped", tone: "idle" }],
+  [VMPhase.VM_PHASE_UNREACHABLE, { text: "Unreachable", tone: "warn" }],
+  [VMPhase.VM_PHASE_FAILED, { text: "Failed", tone: "bad" }],
+]);
+const moving: State = { text: "Moving", tone: "busy" };
+const unhealthy: State = { text: "Unhealthy", tone: "bad" };
+const unknown: State = { text: "Unknown", tone: "warn" };
+
+export const vmStates = [...phases.values(), moving, unhealthy, unknown];
+
+/** Returns one of vmStates. */
+export function vmState(vm: VM): State {
+  if (isMoving(vm) && vm.status?.phase !== VMPhase.VM_PHASE_UNREACHABLE) return moving;
+  if (isRunning(vm) && vm.status?.health === HealthState.UNHEALTHY) return unhealthy;
+  return phases.get(vm.status?.phase ?? 0) ?? unknown;
+}
+
+export const isRunning = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_RUNNING;
+
+export function isMoving(vm: VM) {
+  const state = vm.status?.migration?.state;
+  return !!state && state !== MigrationState.DONE && state !== MigrationState.FAILED;
+}
+
+export const isNixOS = (vm: VM) => vm.spec?.source.case === "nixos" || vm.spec?.source.case === "flake";
+export const hostOf = (vm: VM) => vm.status?.node ?? "";
+export const fleetOf = (vm: VM) => vm.annotations["blixard/fleet"] ?? "";
+/** Returns the memory that the user has asked for. The host reserves more for the kernel of a container image. */
+export const memoryOf = (vm: VM) => Number(vm.spec?.memoryBytes || vm.effectiveSpec?.memoryBytes || 0);
+
+/** Returns what a VM runs, in a few words. */
+export function sourceOf({ spec }: VM) {
+  const source = spec?.source;
+  switch (source?.case) {
+    case "image":
+      return source.value.reference;
+    case "process":
+      return source.value.argv.join(" ");
+    case "flake":
+      return source.value.from.case === "ref" ? source.value.from.value : "NixOS flake";
+    case "nixos":
+      return "NixOS";
+    default:
+      return "Kernel and disks";
+  }
+}
+
+/** Returns the role that may change or enter a VM. One that reaches its host requires an admin, as in core/permit. */
+export function editorOf(vm: VM) {
+  const { source, shares, devices } = vm.spec ?? {};
+  return source?.case === "process" || isNixOS(vm) || shares?.length || devices?.length ? Role.ADMIN : Role.EDITOR;
+}

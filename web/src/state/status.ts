@@ -1,0 +1,40 @@
+// What can't be watched: the quorum, the settings and the role of the user.
+import { Role, type CheckAccessResponse } from "@api/access";
+import type { ClusterStatus, Settings } from "@api/cluster";
+import { computed, signal } from "@preact/signals";
+import { api } from "../api/client";
+import { problemOf, type Problem } from "../api/problem";
+import { repeat } from "../api/repeat";
+import { watchState } from "./cluster";
+
+export const status = signal<ClusterStatus>();
+export const settings = signal<Settings>();
+export const user = signal<CheckAccessResponse>();
+const statusProblem = signal<Problem>();
+
+/** Why the page may be out of date. */
+export const outage = computed<(Problem & { title: string }) | undefined>(() => {
+  if (statusProblem.value) return { title: "No connection", ...statusProblem.value };
+  if (status.value?.quorum === false) return { title: "No quorum", message: status.value.message };
+  if (watchState.value === "lost")
+    return { title: "No connection", message: "No server sends the changes of the cluster" };
+  return undefined;
+});
+
+const role = computed(() => user.value?.role ?? Role.NONE);
+
+/** Reports whether the user has at least a role. */
+export const hasRole = (least: Role) => role.value >= least;
+
+export function followStatus() {
+  async function readStatus(signal: AbortSignal) {
+    status.value = (await api.cluster.getCluster({ rehearse: true }, { signal, timeoutMs: 12_000 })).status;
+    statusProblem.value = undefined;
+  }
+  async function readRules(signal: AbortSignal) {
+    user.value = await api.access.checkAccess({ verb: "view" }, { signal });
+    settings.value = await api.cluster.getSettings({}, { signal });
+  }
+  repeat(2000, readStatus, (error) => (statusProblem.value = problemOf(error)));
+  repeat(5000, readRules, () => {}); // readStatus reports the same outage
+}

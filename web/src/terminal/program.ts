@@ -1,0 +1,56 @@
+// A program in a VM, through the WebSocket of rpc/web/exec.go.
+import { ExecVMRequestSchema, ExecVMResponseSchema, type ExecVMStart } from "@api/guest";
+import { create, fromBinary, toBinary, type MessageInitShape } from "@bufbuild/protobuf";
+import { login } from "../api/login";
+import { onInput } from "./input";
+import type { Connect } from "./Terminal";
+
+const argv = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
+
+export const connectShell: Connect = (...args) =>
+  connectProgram("shell", { argv, env: { TERM: "xterm-256color" } }, ...args);
+
+export const connectMainProgram: Connect = (screen, ...args) => {
+  screen.writeln("This is the main program of the VM. Its earlier output is in the logs.");
+  return connectProgram("program", { attach: true }, screen, ...args);
+};
+
+type Start = Partial<Pick<ExecVMStart, "argv" | "env" | "attach">>;
+
+function connectProgram(noun: string, start: Start, ...[screen, { name, uid }, report]: Parameters<Connect>) {
+  const socket = new WebSocket(`ws://${location.host}/exec`, ["blixard.exec", login.value?.token ?? "none"]);
+  const opened = new Promise((resolve) => (socket.onopen = resolve));
+  const size = () => ({ rows: screen.rows, columns: screen.cols });
+
+  async function send(part?: MessageInitShape<typeof ExecVMRequestSchema>["part"]) {
+    await opened;
+    if (socket.readyState === WebSocket.OPEN)
+      socket.send(toBinary(ExecVMRequestSchema, create(ExecVMRequestSchema, { part })));
+  }
+  const acknowledge = () => send();
+
+  socket.binaryType = "arraybuffer";
+  socket.onclose = () => report({ message: `The connection to the ${noun} was lost.` });
+  socket.onmessage = ({ data }) => {
+    const { part } = fromBinary(ExecVMResponseSchema, new Uint8Array(data));
+    if (part.case === "exit") {
+      socket.onclose = null;
+      report({ message: part.value.message || `The ${noun} has ended with exit code ${part.value.exitCode}.` });
+    } else if (part.value instanceof Uint8Array) {
+      screen.write(part.value, acknowledge);
+    } else {
+      acknowledge();
+    }
+  };
+
+  send({ case: "start", value: { ...start, name, uid, terminal: size() } });
+  const listeners = [
+    onInput(screen, (value) => send({ case: "stdin", value })),
+    screen.onResize(() => send({ case: "resize", value: size() })),
+  ];
+  return () => {
+    listeners.forEach((listener) => listener.dispose());
+    socket.onclose = socket.onmessage = null;
+    socket.close();
+  };
+}

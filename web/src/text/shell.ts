@@ -1,0 +1,14 @@
+/** Returns a word as bash and zsh must be given it. Invisible characters become escapes, so a pasted line has no surprises. */
+export function quote(word: string) {
+  if (/^[\w@+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
+  if (!/[\p{Cc}\p{Cf}]/u.test(word)) return `'${word.replaceAll("'", `'\\''`)}'`;
+  const escape = (character: string) =>
+    Array.from(new TextEncoder().encode(character), (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("");
+  return `$'${word.replace(/[\p{Cc}\p{Cf}'\\]/gu, escape)}'`;
+}
+
+/** Returns a flag with its value, or nothing if the value is empty or false. */
+export function flag(name: string, value?: string | boolean) {
+  if (!value) return [];
+  return value === true ? [name] : [name, value];
+}

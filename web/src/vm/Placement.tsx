@@ -1,0 +1,49 @@
+import type { PlacementVerdict, VM } from "@api/vm";
+import { api } from "../api/client";
+import type { State } from "../model/vm";
+import { useQuery } from "../state/query";
+import { Answer } from "../ui/Answer";
+import { Badge } from "../ui/Badge";
+import { hostLink } from "../ui/links";
+import { Meter } from "../ui/Meter";
+import { Prose } from "../ui/Prose";
+import { Section } from "../ui/Section";
+import { Table } from "../ui/Table";
+
+export function Placement({ vm: { name } }: { vm: VM }) {
+  const query = useQuery((options) => api.vm.explainVM({ name }, options));
+  return (
+    <Section title="Why the VM is where it is" command={["vm", "explain", name]}>
+      <Answer to={query}>
+        {({ summary, verdicts }) => (
+          <>
+            <p>
+              <Prose text={`${summary}.`} />
+            </p>
+            <Table
+              label="Hosts"
+              rows={verdicts}
+              wide="Reasons"
+              columns={{
+                Host: (verdict) => hostLink(verdict.node),
+                Verdict: (verdict) => <Badge {...stateOf(verdict)} />,
+                Load: ({ fits, loadPercent }) =>
+                  fits && (
+                    <div class="gauge">
+                      {Math.round(loadPercent)}%<Meter value={loadPercent} max={100} />
+                    </div>
+                  ),
+                Reasons: (verdict) => verdict.reasons.join("; "),
+              }}
+            />
+          </>
+        )}
+      </Answer>
+    </Section>
+  );
+}
+
+function stateOf({ chosen, fits }: PlacementVerdict): State {
+  if (chosen) return { tone: "good", text: "Chosen" };
+  return fits ? { tone: "idle", text: "Fits" } : { tone: "warn", text: "Does not fit" };
+}

@@ -1,11 +1,20 @@
 package client_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"os/exec"
 	"testing"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 )
 
 // The Python and JavaScript clients discard an incomplete step, and read everything again after a
@@ -24,38 +33,16 @@ for revision, vms in Client([sys.argv[1]]).follow("vm"):
         break
 `}},
 		{"typescript", []string{"node", "--input-type=module", "-e", `
-import { Client } from "./index.js";
-for await (const { revision, resources } of new Client([process.argv[1]]).follow("vm")) {
-  console.log(revision, ...resources.map((vm) => vm.name));
-  if (revision === 9) process.exit();
+import { Client } from "blixard";
+for await (const { revision, resources } of new Client([process.argv[1]]).follow("vms")) {
+  console.log(String(revision), ...resources.map((vm) => vm.name));
+  if (revision === 9n) process.exit();
 }
 `}},
 	} {
 		t.Run(test.directory, func(t *testing.T) {
-			if _, err := exec.LookPath(test.command[0]); err != nil {
-				t.Skipf("%s is not installed, which scripts/test does", test.command[0])
-			}
-			calls := 0
-			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				calls++
-				want := map[int]string{1: "0", 2: "5", 3: "5", 4: "0"}[calls]
-				if got := r.URL.Query().Get("revision"); got != want {
-					t.Errorf("call %d is for revision %s, want %s", calls, got, want)
-				}
-				switch calls {
-				case 1:
-					fmt.Fprintln(w, `{"revision":"5","vms":[{"name":"a","uid":"1"}]}`)
-				case 2:
-					fmt.Fprintln(w, `{"vms":[{"name":"cut","uid":"2"}]}`)
-				case 3:
-					w.Header().Set("Blixard-Reason", "Compacted")
-					w.WriteHeader(http.StatusBadRequest)
-					fmt.Fprint(w, `{"code":"out_of_range","message":"too old"}`)
-				case 4:
-					fmt.Fprintln(w, `{"vms":[{"name":"b","uid":"3"}]}`)
-					fmt.Fprintln(w, `{"revision":"9","vms":[{"name":"c","uid":"4"}]}`)
-				}
-			}))
+			skipUnlessRunnable(t, test.command[0])
+			server := httptest.NewServer(brokenWatches(t))
 			defer server.Close()
 			cmd := exec.CommandContext(t.Context(), test.command[0], append(test.command[1:], server.URL)...)
 			cmd.Dir = test.directory
@@ -65,4 +52,60 @@ for await (const { revision, resources } of new Client([process.argv[1]]).follow
 			}
 		})
 	}
+}
+
+func skipUnlessRunnable(t *testing.T, interpreter string) {
+	if _, err := exec.LookPath(interpreter); err != nil {
+		t.Skipf("%s is not installed, which scripts/test does", interpreter)
+	}
+	if _, err := os.Stat("typescript/dist/index.js"); err != nil && interpreter == "node" {
+		t.Skip("the client is not built, which 'scripts/web client' does")
+	}
+}
+
+// brokenWatches serves the same four watches as lines of JSON, and with Connect.
+func brokenWatches(t *testing.T) http.Handler {
+	script := []struct {
+		revision string
+		answers  []string // nil: compacted
+	}{
+		{"0", []string{`{"revision":"5","vms":[{"name":"a","uid":"1"}]}`}},
+		{"5", []string{`{"vms":[{"name":"cut","uid":"2"}]}`}},
+		{"5", nil},
+		{"0", []string{`{"vms":[{"name":"b","uid":"3"}]}`, `{"revision":"9","vms":[{"name":"c","uid":"4"}]}`}},
+	}
+	next := func(revision string) []string {
+		call := script[0]
+		if script = script[1:]; revision != call.revision {
+			t.Errorf("a call is for revision %s, want %s", revision, call.revision)
+		}
+		return call.answers
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/v1/watch", func(w http.ResponseWriter, r *http.Request) {
+		answers := next(r.URL.Query().Get("revision"))
+		if answers == nil {
+			w.Header().Set("Blixard-Reason", "Compacted")
+			http.Error(w, `{"code":"out_of_range","message":"too old"}`, http.StatusBadRequest)
+		}
+		for _, answer := range answers {
+			fmt.Fprintln(w, answer)
+		}
+	})
+	const procedure = blixardv1connect.WatchServiceWatchProcedure
+	mux.Handle(procedure, connect.NewServerStreamHandlerSimple(procedure,
+		func(_ context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse]) (err error) {
+			answers := next(fmt.Sprint(req.Revision))
+			if answers == nil {
+				compacted := connect.NewError(connect.CodeOutOfRange, errors.New("too old"))
+				compacted.AddDetail(must(connect.NewErrorDetail(&blixardv1.Error{Reason: "Compacted"})))
+				return compacted
+			}
+			for _, answer := range answers {
+				m := &blixardv1.WatchResponse{}
+				err = errors.Join(err, protojson.Unmarshal([]byte(answer), m), stream.Send(m))
+			}
+			return err
+		}))
+	return mux
 }

@@ -104,13 +104,15 @@ func TestClientLearnsNoServersWithoutTLS(t *testing.T) {
 
 func TestOtherLanguagesFollowServers(t *testing.T) {
 	for directory, command := range map[string][]string{
-		"python":     {"python3", "-c", "from blixard import Client\nc = Client()\nfor _ in range(3): c.list_vms()"},
-		"typescript": {"node", "--input-type=module", "-e", `import { Client } from "./index.js"; const c = new Client(); for (const _ of "abc") await c.listVMs();`},
+		"python": {"python3", "-c", "from blixard import Client\nc = Client()\nfor _ in range(3): c.list_vms()"},
+		"typescript": {"node", "--input-type=module", "-e", `
+import { Client } from "blixard";
+import { VMService } from "blixard/v1/vm";
+const vms = new Client().service(VMService);
+for (const _ of "abc") await vms.listVMs({});`},
 	} {
 		t.Run(directory, func(t *testing.T) {
-			if _, err := exec.LookPath(command[0]); err != nil {
-				t.Skipf("%s is not installed, which scripts/test does", command[0])
-			}
+			skipUnlessRunnable(t, command[0])
 			t.Parallel()
 			h := startHandover(t)
 			cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)

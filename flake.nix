@@ -20,15 +20,17 @@
       # The modules are a flake of their own, which needs nothing of this one.
       modules = (import ./nixflake/modules/flake.nix).outputs { };
 
-      blixard = { buildGoModule, stdenv }: buildGoModule rec {
+      blixard = { buildGoModule, callPackage, stdenv }: buildGoModule rec {
         pname = "blixard";
         version = self.shortRev or "dirty";
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-a7YcUSJeL50Wlq9RnvUL0s0ocxVmR34LPu0yjCYjFmk=";
+        vendorHash = "sha256-aEES4FyCDQlKwgQPlHkjsQSk/3hVR33M45cdiJtu81E=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
+        # Unlike preBuild, this hook does not run for the download of the modules.
+        postConfigure = "cp -r ${callPackage ./web/page.nix { src = self; }} rpc/web/page/dist";
         env.CGO_ENABLED = 0;
         ldflags = [ "-s" "-w" "-X github.com/blixard/blixard/cmd/blixard/version.linked=${version}" ];
         # The tests need programs that the sandbox of a build lacks. scripts/test runs them.
@@ -55,7 +57,7 @@
       # Everything that scripts/test and scripts/demo need.
       devShells = each (pkgs: {
         default = pkgs.mkShell {
-          packages = [ pkgs.go pkgs.just pkgs.qemu pkgs.dpkg pkgs.shellcheck pkgs.nix ];
+          packages = [ pkgs.go pkgs.nodejs pkgs.just pkgs.qemu pkgs.dpkg pkgs.shellcheck pkgs.nix ];
         };
       });
 

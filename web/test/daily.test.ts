@@ -1,0 +1,157 @@
+import { quote } from "../src/text/shell";
+import { expect, test } from "./harness";
+import { shell } from "./harness/program";
+
+test("a VM passes through all verbs of its life", async ({ page, web, cluster }) => {
+  await cluster.createIdle("job", "--memory 64MiB --on-host-loss replace");
+  await web.tile("job").click();
+  for (const [verb, state] of Object.entries({
+    Pause: "Paused",
+    Resume: "Running",
+    Stop: "Stopped",
+    Start: "Running",
+  })) {
+    await web.act(`${verb} job`);
+    await expect(web.state).toHaveText(state);
+  }
+  await web.act("Restart job");
+  await expect(page.locator("dl")).toContainText("Starts on this host3");
+  const host = await cluster.hostOf("job");
+  await web.act("Move job", { "Stop the VM, and start it on the target": true });
+  await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
+  await expect(web.state).toHaveText("Running");
+
+  await web.act("Resize job", { "Memory in MiB": "96" });
+  await web.go("vms/job/spec");
+  await expect(web.row("Changes in generation 2", "memory")).toHaveText("memory64MiB96MiB");
+  await web.act("Roll back job to generation 1");
+  await expect(page.locator("pre")).toContainText("memory: 64MiB");
+  for (const tab of ["spec", "placement", "events"]) {
+    await web.go(`vms/job/${tab}`);
+    await web.audit();
+  }
+  await web.act("Stop job", { "Kill the VM, without time to shut down": true });
+  await expect(web.state).toHaveText("Stopped");
+
+  await web.button("Delete job").press("Enter");
+  await expect(web.field("Type job to confirm")).toBeFocused();
+  await page.keyboard.type("jo\n");
+  await expect(web.button("Delete")).toBeDisabled();
+  await web.audit();
+  await page.keyboard.type("b\n");
+  await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
+});
+
+test("the lists change nodes, volumes, images and networks", async ({ page, web, cluster }) => {
+  await web.go("nodes");
+  await web.act("Cordon n2");
+  await expect(web.row("Nodes", "Cordoned")).toContainText("n2");
+  await web.act("Uncordon n2");
+  await web.button("Invite a machine").click();
+  await web.button("Invite").click();
+  await expect(page.getByRole("dialog")).toContainText("blixard cluster join blx1.");
+  await web.audit();
+  await web.button("Close").click();
+
+  await web.go("volumes");
+  await web.act("Create a volume", { Name: "data" });
+  await web.act("Grow data", { "Size in GiB": "12" });
+  await expect(web.row("Volumes", "data")).toContainText("12 GiB");
+  await web.audit();
+  await web.act("Delete data", { "Type data to confirm": "data" });
+  await expect(web.row("Volumes", "data")).toBeHidden();
+
+  await web.go("networks");
+  await web.act("Create a network", { Name: "back", "IPv4 range": "10.77.0.0/24", "Give the VMs no way out": true });
+  await expect(web.row("Networks", "back")).toContainText("Internal10.77.0.0/24");
+  await web.audit();
+  await web.act("Delete back", { "Type back to confirm": "back" });
+  await expect(web.row("Networks", "back")).toBeHidden();
+
+  await cluster.importDebian();
+  await web.go("images");
+  await web.audit();
+  await web.act("Delete debian:12", { "Type debian:12 to confirm": "debian:12" });
+  await expect(web.row("Images", "debian")).toBeHidden();
+  await web.button("Pull an image").click();
+  await web.field("Image").fill("127.0.0.1:1/missing");
+  await web.button("Pull").click();
+  await expect(page.getByRole("alert")).toContainText("127.0.0.1");
+  await web.button("Cancel").click();
+
+  await web.go("events");
+  await cluster.createIdle("late");
+  await expect(web.row("Events", "late").first()).toBeVisible();
+  await page.reload();
+  await expect(web.row("Events", "NodeCordoned")).toBeVisible();
+  await web.audit();
+});
+
+test("tiles are sized by memory, and can be filtered", async ({ page, web, cluster }) => {
+  await cluster.createIdle("small", "--memory 64MiB --label tier=web");
+  await cluster.createIdle("large", "--memory 256MiB");
+  await cluster.createIdle("huge", "--memory 1TiB --no-wait");
+  await cluster.run("vm stop large");
+  await expect(web.tile("huge", "Without a host")).toContainText("Pending");
+  const area = (vm: string) => web.tile(vm).evaluate((tile) => tile.clientWidth * tile.clientHeight);
+  expect(Math.floor((await area("large")) / (await area("small")))).toBe(4);
+  await web.audit();
+
+  const names = page.locator(".tile b");
+  for (const [filter, value, vm] of [
+    ["Label", "tier=web", "small"],
+    ["State", "Stopped", "large"],
+    ["Host", await cluster.hostOf("small"), "small"],
+  ] as const) {
+    await web.field(filter).selectOption(value);
+    await expect(names).toHaveText([vm]);
+    await web.field(filter).selectOption("");
+  }
+  await web.field("Search VMs").fill("HUG");
+  await expect(names).toHaveText(["huge"]);
+});
+
+test("a missing quorum and a lost connection are shown", async ({ page, web, cluster }) => {
+  await cluster.createIdle("job");
+  await web.go("vms/job");
+  const banner = page.getByRole("banner").getByRole("alert");
+  await page.context().setOffline(true);
+  await expect(banner).toContainText("No connection");
+  await cluster.run("vm stop job");
+  await page.context().setOffline(false);
+  await expect(banner).toBeHidden();
+  await expect(web.state).toHaveText("Stopped");
+
+  cluster.kill("n1");
+  cluster.kill("n2");
+  await expect(banner).toContainText(/No quorum\. This is the state at \d/);
+  await expect(web.button("Start job")).toBeDisabled();
+  await web.go("");
+  await expect(page.getByText("There is no forecast")).toBeVisible();
+  await web.audit();
+  cluster.kill("n3");
+  await expect(banner).toContainText("No connection");
+  await web.server.stop();
+  await expect(banner).toContainText("'blixard web' does not respond");
+});
+
+test("the first paint needs less than 300 KB", async ({ page, web }) => {
+  await expect(web.host("n1")).toBeVisible();
+  const bytes = await page.evaluate(() =>
+    performance
+      .getEntries()
+      .reduce((sum, entry) => sum + (entry instanceof PerformanceResourceTiming ? entry.transferSize : 0), 0),
+  );
+  console.log(`first paint: ${bytes} bytes`);
+  expect(bytes).toBeGreaterThan(10_000);
+  expect(bytes).toBeLessThan(300_000);
+  await page.getByRole("link", { name: "Licences" }).click();
+  await expect(page.locator("body")).toContainText(/@xterm\/xterm.*preact.*uplot.*Apache License/s);
+});
+
+test("a shell reads each quoted word as it was", async () => {
+  for (const word of ["", "a b", "it's", "$(id)`id`", "*", "~", "#", "!!", "a;b", "{a,b}", "\\'\n\x1b[2J\u202e", "é"]) {
+    expect(await shell(`printf '[%s]' ${quote(word)}`)).toBe(`[${word}]`);
+    expect(quote(word)).not.toMatch(/\p{C}/u);
+  }
+});

@@ -1,0 +1,147 @@
+import { expect, test } from "./harness";
+
+test("a new VM survives the loss of its host, and a drain", async ({ page, web, cluster }) => {
+  await cluster.importDebian();
+  await cluster.run("cluster settings set --default-copies 2");
+
+  await test.step("create a VM", async () => {
+    await page.getByRole("link", { name: "New VM" }).click();
+    await web.fill({ Image: "debian:12", Name: "box", "Memory in MiB": "128", "Published port": "28642:80" });
+    await expect(page.locator(".command")).toContainText(
+      "blixard run -dit --restart=always --name box -m 128m -p 28642:80 debian:12",
+    );
+    await web.audit();
+    await web.button("Create VM").click();
+    await expect(web.state).toHaveText("Running");
+    await expect(web.row("Published ports", "28642")).toBeVisible();
+    await expect(web.row("Addresses", "default")).toContainText(/\d+\.\d+\.\d+\.\d+/);
+    await expect(web.row("Disks", "writer")).toContainText("current");
+    for (const name of ["CPU", "Memory", "Disk", "Network"])
+      await expect(page.getByRole("figure", { name })).toContainText(/\d/);
+    await web.audit();
+  });
+
+  await test.step("type in its shell and its console", async () => {
+    await page.getByRole("link", { name: "Shell" }).click();
+    await expect(web.screen).toContainText("root@box");
+    await web.type("echo answer-$((6*7)) >/note; sync; cat /note");
+    await expect(web.screen).toContainText("answer-42");
+    await web.audit();
+    await page.keyboard.press("Control+]");
+    await expect(page.getByText("Ctrl-] leaves")).toBeFocused();
+    await web.go("vms/box/console");
+    await web.type("echo console-$((6*7))");
+    await expect(web.screen).toContainText("console-42");
+    await web.audit();
+  });
+
+  await test.step("drain its host, and read why it has left", async () => {
+    const host = await cluster.hostOf("box");
+    await web.go("nodes");
+    await web.act(`Drain ${host}`);
+    await expect(web.row("Nodes", new RegExp(`^${host}`))).toContainText("Drained");
+    await web.audit();
+    await web.go("vms/box/placement");
+    await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Does not fit.*is cordoned/);
+    await expect(web.row("Hosts", "Chosen")).toContainText(await cluster.hostOf("box"));
+    await expect(web.state).toHaveText("Running");
+    await web.go("nodes");
+    await web.act(`Restore ${host}`);
+  });
+
+  await test.step("see the forecast come true when its host is killed", async () => {
+    const host = await cluster.hostOf("box");
+    await web.go("");
+    await expect(page.getByText("After the loss of any one node, all VMs run again.")).toBeVisible();
+    await web.field("What if you lose").selectOption(host);
+    await expect(web.row("Forecast", "box")).toContainText("Restarts");
+    const target = await web.row("Forecast", "box").getByRole("link").nth(1).innerText();
+    await expect(web.tile("box", target)).toContainText("Restarts");
+    await web.audit();
+    await web.button("Back to the present").click();
+    await expect(web.tile("box", host)).toBeVisible();
+
+    cluster.kill(host);
+    const timer = web.host(host).getByRole("timer");
+    await expect(timer).toHaveText(/Lease ends in \d+ s/);
+    await expect(timer).not.toHaveText(await timer.innerText());
+    await expect(web.host(host)).toHaveClass(/absent/);
+    await web.audit();
+    await expect(web.tile("box", target)).toHaveAccessibleName(/Running/);
+    await web.tile("box").click();
+    await page.getByRole("link", { name: "Shell" }).click();
+    await web.type("cat /note");
+    await expect(web.screen).toContainText("answer-42");
+  });
+});
+
+const html = "<img src=//evil.test/x onerror=alert(1)><script>alert(2)</script>";
+const attack = [
+  html,
+  "\\033]0;owned\\007", // the title
+  "\\033]52;c;b3duZWQ=\\007", // the clipboard
+  "\\033]8;;http://evil.test\\007click-me\\033]8;;\\007", // a link
+  ...[..."bILMSTZ"].map((final) => `x\\033[2147483647${final}`), // endless loops
+  "\\033[38;2;255;128;0mcolored\\033[0m \\342\\200\\256",
+].join("\\n");
+
+test("a VM that prints HTML and escape sequences does no harm", async ({ page, context, web, cluster }) => {
+  await context.grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.evaluate(() => navigator.clipboard.writeText("mine"));
+  await cluster.importDebian();
+  await cluster.run(
+    `run -d --name evil -m 128m -e 'ATTACK=${attack}' debian:12 sh -c 'printf "$ATTACK\\033[c\\033[6n\\n"; sleep infinity'`,
+  );
+  const typed: string[] = [];
+  page.on("request", (request) => request.url().endsWith("WriteVMConsole") && typed.push(request.url()));
+
+  await web.go("vms/evil/logs");
+  await expect(page.getByRole("log")).toContainText("colored");
+  await expect(page.getByRole("log")).toContainText(html);
+  expect(await page.getByRole("log").textContent()).not.toMatch(/[\x1b\x07\u202e]|owned/);
+  await web.audit();
+  await web.go("vms/evil/spec");
+  await expect(page.getByRole("main")).toContainText("<script>");
+
+  for (const tab of ["console", "shell"]) {
+    await web.go(`vms/evil/${tab}`);
+    if (tab === "shell") await web.type('printf "$ATTACK\\n"');
+    await expect(web.screen.getByText("colored")).toHaveCSS("color", "rgb(255, 128, 0)");
+    await expect(web.screen).toContainText(html);
+    await web.screen.getByText("click-me").click({ force: true });
+    await expect(page.locator("main img, main script")).toHaveCount(0);
+  }
+  await expect(page).toHaveTitle("evil · Blixard");
+  expect(await page.evaluate(() => navigator.clipboard.readText())).toBe("mine");
+  expect(typed).toEqual([]);
+
+  await web.type("yes flood-$((1+1))");
+  await expect(web.screen).toContainText("flood-2");
+  await page.keyboard.press("Control+c");
+  await expect(web.screen).toContainText("root@evil");
+  await web.type("exit 7");
+  await expect(page.getByRole("alert")).toHaveText("The shell has ended with exit code 7.");
+  await web.button("Connect again").click();
+  await web.type("echo again-$((1+1))");
+  await expect(web.screen).toContainText("again-2");
+
+  await web.go("vms/evil/console");
+  await web.type("echoed by the guest");
+  await expect(web.screen).toContainText("echoed by the guest");
+});
+
+test("snapshots are taken, restored, cloned and deleted", async ({ web, cluster }) => {
+  await cluster.importDebian();
+  await cluster.run("run -dit --name box -m 64m debian:12");
+  await web.go("vms/box/snapshots");
+  await web.act("Take snapshot of box", { Name: "before" });
+  await expect(web.row("Snapshots", "before")).toContainText("Ready");
+  await web.audit();
+  await cluster.run("exec box touch /later");
+  await web.act("Restore before", { "Type box to confirm": "box" });
+  await expect(() => cluster.run("exec box test ! -e /later")).toPass();
+  await web.act("Clone before", { "Name of the new VM": "twin" });
+  await expect(() => cluster.run("exec twin true")).toPass();
+  await web.act("Delete before", { "Type before to confirm": "before" });
+  await expect(web.row("Snapshots", "before")).toBeHidden();
+});

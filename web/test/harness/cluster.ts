@@ -1,0 +1,79 @@
+import { mkdtempSync, readdirSync, readFileSync, readlinkSync, rmSync, writeFileSync } from "node:fs";
+import { homedir, tmpdir } from "node:os";
+import { shell, start, type Env } from "./program";
+
+const cache = process.env.BLIXARD_CACHE ?? `${process.env.XDG_CACHE_HOME ?? `${homedir()}/.cache`}/blixard`;
+
+/** A cluster of 'blixard up', with the nodes n1, n2 and n3. */
+export class Cluster {
+  private constructor(
+    readonly dir: string,
+    readonly env: Env,
+    private readonly stopNodes: () => Promise<void>,
+  ) {}
+
+  static async start() {
+    const dir = mkdtempSync(`${tmpdir()}/blixard-web-`);
+    const flags = ["--memory=8GiB", "--disk=200GiB", "--vcpus=8", "--kvm=no", "--network-mode=rootless"].map(
+      (flag) => `--serve-flag=${flag}`,
+    );
+    const env = { XDG_CONFIG_HOME: `${dir}/config` };
+    const { match, stop } = await start(["up", "--dir", `${dir}/up`, ...flags], env, /BLIXARD_SERVER=(\S+)\n/);
+    return new Cluster(dir, { ...env, BLIXARD_SERVER: match[1]! }, stop);
+  }
+
+  async stop() {
+    await this.stopNodes();
+    rmSync(this.dir, { recursive: true, force: true });
+  }
+
+  run = (args: string) => shell(`blixard ${args}`, this.env);
+
+  hostOf = async (vm: string): Promise<string> => JSON.parse(await this.run(`vm get ${vm} -o json`)).status.node;
+
+  /** Creates a VM that is only a process, and so needs no CPU time. */
+  createIdle = (name: string, flags = "") => this.run(`vm create ${name} ${flags} --process -- /bin/sleep infinity`);
+
+  /** Logs a new user in, and returns the environment with that user's context. */
+  async user(name: string, role: string) {
+    const env = { XDG_CONFIG_HOME: `${this.dir}/${name}` };
+    await shell(`blixard login ${await this.run(`user invite ${name} --role ${role} -o name`)}`, env);
+    return env;
+  }
+
+  /** Imports the files from scripts/setup as the image debian:12. */
+  async importDebian() {
+    const layer = `${cache}/images/debian.tar`;
+    const digest = (await shell(`sha256sum '${layer}'`)).slice(0, 64);
+    const config = { Cmd: ["bash"], Env: ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"] };
+    const write = (name: string, value: object) => writeFileSync(`${this.dir}/${name}`, JSON.stringify(value));
+    write("config.json", {
+      architecture: "amd64",
+      os: "linux",
+      config,
+      rootfs: { type: "layers", diff_ids: [`sha256:${digest}`] },
+    });
+    write("manifest.json", [{ Config: "config.json", RepoTags: ["debian:12"], Layers: ["debian.tar"] }]);
+    await this.run(
+      `image import - < <(tar -c -C '${this.dir}' manifest.json config.json -C '${cache}/images' debian.tar)`,
+    );
+  }
+
+  /** Kills the daemon and the VMs of a node: the processes that use its own run directory. */
+  kill(name: string) {
+    const nodes: { name: string; run: string; pid: number }[] = JSON.parse(
+      readFileSync(`${this.dir}/up/up.json`, "utf8"),
+    ).nodes;
+    const { run, pid: daemon } = nodes.find((node) => node.name === name) ?? {};
+    if (!run || !daemon) throw new Error(`${name} does not run`);
+    process.kill(daemon, "SIGKILL"); // first, or it would report the end of its VMs
+    for (const pid of readdirSync("/proc").map(Number).filter(Boolean)) {
+      try {
+        if ((readFileSync(`/proc/${pid}/cmdline`) + readlinkSync(`/proc/${pid}/cwd`)).includes(run))
+          process.kill(pid, "SIGKILL");
+      } catch {
+        // The process has ended, or belongs to another user.
+      }
+    }
+  }
+}

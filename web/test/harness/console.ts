@@ -1,0 +1,96 @@
+import { AxeBuilder } from "@axe-core/playwright";
+import { expect, type Page } from "@playwright/test";
+import { shell, startWeb, type Env } from "./program";
+
+/** 'blixard web' in a browser, as a user operates it. */
+export class WebConsole {
+  server!: Awaited<ReturnType<typeof startWeb>>;
+
+  constructor(readonly page: Page) {}
+
+  async logIn(env: Env) {
+    await this.server?.stop();
+    this.server = await startWeb(env);
+    await this.page.goto(this.server.loginFile, { waitUntil: "commit" });
+    await expect(this.page.getByText("Live", { exact: true })).toBeVisible();
+    await expect(this.page.locator(".user")).toBeAttached();
+  }
+
+  async go(path: string) {
+    await this.page.goto(`${this.server.origin}/#/${path}`);
+    await this.page.evaluate(() => new Promise(requestAnimationFrame));
+    await expect(this.page.getByText("Loading…")).toHaveCount(0);
+  }
+
+  button = (name: string) => this.page.getByRole("button", { name, exact: true });
+  field = (label: string) => this.page.getByLabel(label, { exact: true });
+  host = (name: string) => this.page.getByRole("group", { name, exact: true });
+  tile = (vm: string, host?: string) =>
+    (host ? this.host(host) : this.page).getByRole("link", { name: new RegExp(`^${vm}, `) });
+  row = (table: string, text: string | RegExp) =>
+    this.page.getByRole("table", { name: table }).getByRole("row").filter({ hasText: text });
+
+  get state() {
+    return this.page.getByRole("status", { name: "State" });
+  }
+
+  get screen() {
+    return this.page.locator(".xterm-rows:visible");
+  }
+
+  async type(line: string) {
+    await this.page.locator(".xterm:visible").click();
+    await this.page.keyboard.type(`${line}\n`);
+  }
+
+  async fill(values: Record<string, string | true>) {
+    for (const [label, value] of Object.entries(values)) {
+      await (value === true ? this.field(label).check() : this.field(label).fill(value));
+    }
+  }
+
+  /** Presses the button of an action, and submits its form. */
+  async act(button: string, values: Record<string, string | true> = {}) {
+    const dialog = this.page.getByRole("dialog");
+    await this.button(button).click();
+    await this.fill(values);
+    await this.expectValidCommands();
+    await dialog.locator("[type=submit]").click();
+    await expect(dialog.filter({ hasNot: this.page.getByRole("alert") })).toBeHidden();
+    expect(await dialog.allInnerTexts()).toEqual([]);
+  }
+
+  /** Lets the real program parse each command line on the page. The timeout is rejected afterwards, so nothing runs. */
+  async expectValidCommands() {
+    for (const line of await this.page.locator(".command code").allTextContents()) {
+      if (line.includes("cluster join")) continue; // for another machine
+      const output = await shell(`! ${line} 2>&1`, { BLIXARD_TIMEOUT: "0s" });
+      expect.soft(output, line).toMatch(/--timeout must be greater than 0|\.yaml.*no such file|not a (TTY|terminal)/);
+    }
+  }
+
+  /** Checks the view with axe in both themes, of which the dark one is in a narrow window. */
+  async audit() {
+    await this.expectValidCommands();
+    for (const [colorScheme, width] of [
+      ["dark", 360],
+      ["light", 1280],
+    ] as const) {
+      await this.page.emulateMedia({ colorScheme });
+      await this.page.setViewportSize({ width, height: 800 });
+      const { violations } = await new AxeBuilder({ page: this.page })
+        .options({ preload: false })
+        .setLegacyMode()
+        .analyze();
+      expect
+        .soft(
+          violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html} ${node.failureSummary}`)),
+          this.page.url(),
+        )
+        .toEqual([]);
+      expect
+        .soft(await this.page.evaluate(() => document.documentElement.scrollWidth), this.page.url())
+        .toBeLessThanOrEqual(width);
+    }
+  }
+}

@@ -6,6 +6,7 @@ import { onInput } from "./input";
 import type { Connect } from "./Terminal";
 
 const argv = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
+const eraseLine = "\r\x1b[K";
 
 export const connectShell: Connect = (...args) =>
   connectProgram("shell", { argv, env: { TERM: "xterm-256color" } }, ...args);
@@ -39,10 +40,11 @@ function connectProgram(noun: string, start: Start, ...[screen, { name, uid }, r
     } else if (part.value instanceof Uint8Array) {
       screen.write(part.value, acknowledge);
     } else {
-      acknowledge();
+      screen.write(eraseLine, acknowledge); // the program has started
     }
   };
 
+  screen.write("Waiting for the guest…");
   send({ case: "start", value: { ...start, name, uid, terminal: size() } });
   const listeners = [
     onInput(screen, (value) => send({ case: "stdin", value })),

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	v1 "github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -89,12 +92,13 @@ func only[Req, Res any](isAllowed func(*Req) bool, call unaryCall[Req, Res]) una
 	}
 }
 
+// invitesNode reports whether a request invites one machine for one hour.
 func invitesNode(r *blixardv1.CreateTokenRequest) bool {
-	return r.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE
+	return proto.Equal(r, &blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: r.NodeRole, Lifetime: durationpb.New(time.Hour)})
 }
 
 func runsImage(r *blixardv1.CreateVMRequest) bool {
-	return r.Spec.GetImage() != nil && len(r.Spec.Shares) == 0
+	return r.Spec.GetImage() != nil && len(r.Spec.Shares)+len(r.Spec.Devices) == 0
 }
 
 func resizes(r *blixardv1.UpdateVMRequest) bool {

@@ -173,12 +173,18 @@ func TestNoRequestGetsALoginOrALocalFile(t *testing.T) {
 		`{"kind":"TOKEN_KIND_API","name":"a","role":"ROLE_ADMIN"}`:      "AccessService/CreateToken",
 		`{"kind":"TOKEN_KIND_USER","name":"a","role":"ROLE_ADMIN"}`:     "AccessService/CreateToken",
 		`{"name":"a","spec":{"image":{"reference":"a"},` + share + `}}`: "VMService/CreateVM",
+		`{"kind":"TOKEN_KIND_NODE","lifetime":"86400s"}`:                "AccessService/CreateToken",
+		`{"name":"a","spec":{"image":{},"devices":[{}]}}`:               "VMService/CreateVM",
 		`{"name":"db","spec":{` + share + `}}`:                          "VMService/UpdateVM",
 		`{"name":"db","updateMask":["spec"],"spec":{` + share + `}}`:    "VMService/UpdateVM",
 	} {
 		if status, answer := c.post("/blixard.v1."+method, body); status != http.StatusForbidden || !strings.Contains(answer, "web console") {
 			t.Errorf("%s %s: %d %s", method, body, status, answer)
 		}
+	}
+	const invitation = `{"kind":"TOKEN_KIND_NODE","nodeRole":"NODE_ROLE_HOST","lifetime":"3600s"}`
+	if _, answer := c.post("/blixard.v1.AccessService/CreateToken", invitation); strings.Contains(answer, "web console") {
+		t.Errorf("the invitation of the page is rejected: %s", answer)
 	}
 	for _, path := range []string{"/web.go", "/../web.go", "/%2e%2e/web/web.go", "//etc/passwd"} {
 		if status, _ := send(c.request(http.MethodGet, path, "")); status == http.StatusOK {

@@ -9,7 +9,7 @@ import { Images } from "../lists/Images";
 import { Networks } from "../lists/Networks";
 import { Nodes } from "../lists/Nodes";
 import { Volumes } from "../lists/Volumes";
-import { currentAt } from "../state/cluster";
+import { currentAt, watchState } from "../state/cluster";
 import { path } from "../state/route";
 import { outage } from "../state/status";
 import { capitalize } from "../text/format";
@@ -19,7 +19,7 @@ import { VMPage } from "../vm/VMPage";
 import { Header } from "./Header";
 
 const isLoaded = computed(() => !!currentAt.value);
-const isOutdated = computed(() => !!outage.value);
+const isOutdated = computed(() => !!outage.value || watchState.value !== "live");
 
 export function App() {
   const [view = "", name = "", tab = ""] = path.value.split("/");

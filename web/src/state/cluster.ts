@@ -29,6 +29,7 @@ let publishTimer = 0;
 
 export function followCluster() {
   repeat(1000, watch, (error) => {
+    if (publishTimer) publish(); // a later call would report the watch as live
     watchState.value = "lost";
     const { code } = ConnectError.from(error);
     if (code === Code.OutOfRange || code === Code.FailedPrecondition) revision = 0n; // compacted, or restored
@@ -79,6 +80,7 @@ const collator = new Intl.Collator("en", { numeric: true });
 export const byName = (a: { name: string }, b: { name: string }) => collator.compare(a.name, b.name);
 
 function publish() {
+  clearTimeout(publishTimer);
   publishTimer = 0;
   batch(() => {
     vms.value = [...copy.vms.values()];

@@ -10,6 +10,9 @@ export interface Query<T> {
   problem?: Problem;
 }
 
+/** Without a limit, the older answer would stay for as long as the command retries a call. */
+const timeoutMs = 12_000;
+
 const refreshes = signal(0);
 
 /** Repeats all queries at once, after a change. */
@@ -22,7 +25,7 @@ export function useQuery<T>(call: (options: CallOptions) => Promise<T>, key = ""
     () =>
       repeat(
         2000,
-        async (signal) => setResult({ key, data: await call({ signal }) }),
+        async (signal) => setResult({ key, data: await call({ signal, timeoutMs }) }),
         (error) => setResult({ key, problem: problemOf(error) }),
       ),
     [key, refreshes.value],

@@ -1,7 +1,8 @@
 /** Returns a word as bash and zsh must be given it. Invisible characters become escapes, so a pasted line has no surprises. */
 export function quote(word: string) {
   if (/^[\w@+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
-  if (!/[\p{Cc}\p{Cf}]/u.test(word)) return `'${word.replaceAll("'", `'\\''`)}'`;
+  // In fish, a backslash within the quotes could escape the closing one.
+  if (!/[\p{Cc}\p{Cf}]/u.test(word)) return `'${word.replace(/['\\]/g, "'\\$&'")}'`;
   const escape = (character: string) =>
     Array.from(new TextEncoder().encode(character), (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("");
   return `$'${word.replace(/[\p{Cc}\p{Cf}'\\]/gu, escape)}'`;

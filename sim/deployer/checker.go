@@ -31,7 +31,10 @@ type Checker struct {
 }
 
 // Planned is emitted before the first change of a deploy.
-type Planned struct{ *Deploy }
+type Planned struct {
+	world.External
+	*Deploy
+}
 
 // OnPlanned records the source of a deploy.
 func (ck *Checker) OnPlanned(e Planned) {

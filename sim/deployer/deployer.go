@@ -146,7 +146,7 @@ func (d *Deploy) provide(ops []*client.Operation) {
 			return
 		}
 		d.user.w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.session, d.Source, d.Options.Rollback))
-		world.Emit(d.user.w, Planned{d})
+		world.Emit(d.user.w, Planned{Deploy: d})
 		d.rollout = rollout.New(d.plan)
 		d.next(rollout.Result{})
 	})

@@ -131,7 +131,7 @@ var harmless = map[string]string{
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
-	"web": "passes on the calls of other commands",
+	"web":           "passes on the calls of other commands",
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
 	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
 	"disk list":  "reads", "image push": "adds an artifact", "image list": "reads",

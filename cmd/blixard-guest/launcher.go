@@ -53,15 +53,16 @@ func startLauncher(cmd *exec.Cmd, l launch) error {
 		return err
 	}
 	defer failures.Close()
-	name := launcherName
-	if l.Init {
-		name = initName
-	}
-	cmd.Path, cmd.Args, cmd.Env = container.AgentPath, append([]string{name}, cmd.Args...), append(cmd.Env, launchVariable+"="+string(order))
+	cmd.Path, cmd.Args, cmd.Env = container.AgentPath, append([]string{launcherName}, cmd.Args...), append(cmd.Env, launchVariable+"="+string(order))
 	cmd.SysProcAttr.Credential, cmd.ExtraFiles = nil, []*os.File{w}
 	if err := cmp.Or(cmd.Start(), w.Close()); err != nil {
 		return err
 	}
+	return awaitLaunch(cmd, failures)
+}
+
+// awaitLaunch returns when the program runs, or its launcher has failed.
+func awaitLaunch(cmd *exec.Cmd, failures io.Reader) error {
 	if failure, _ := io.ReadAll(failures); len(failure) > 0 {
 		_ = cmd.Wait() // a namespace can't end while it has a zombie
 		return fmt.Errorf("%s: %w", failure[1:], syscall.Errno(failure[0]))
@@ -79,10 +80,19 @@ func runLauncher() {
 	_, _ = unix.Write(failureFile, append([]byte{byte(errno)}, step...))
 }
 
+// readOrder returns the launch, with the arguments and the environment of its program.
+func readOrder() (l launch, argv, env []string, err error) {
+	if len(os.Args) == 1 {
+		return awaitOrder()
+	}
+	err = cmp.Or(json.Unmarshal([]byte(os.Getenv(launchVariable)), &l), os.Unsetenv(launchVariable))
+	return l, os.Args[1:], os.Environ(), err
+}
+
 func launchProgram() (failedStep string, err error) {
-	var l launch
-	if err := cmp.Or(json.Unmarshal([]byte(os.Getenv(launchVariable)), &l), os.Unsetenv(launchVariable)); err != nil {
-		return "read " + launchVariable, err
+	l, args, environ, err := readOrder()
+	if err != nil {
+		return "prepare the process", err
 	}
 	if l.First {
 		if err := unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
@@ -118,15 +128,15 @@ func launchProgram() (failedStep string, err error) {
 			return "open the cgroup " + l.Cgroup, err
 		}
 	}
-	if err := becomeUser(l.User); err != nil {
+	if err := changeUserOfThread(l.User); err != nil {
 		return "change the user", err
 	}
 	if members == nil {
-		return l.Path, syscall.Exec(l.Path, os.Args[1:], os.Environ())
+		return l.Path, syscall.Exec(l.Path, args, environ)
 	}
 	path, pathErr := syscall.BytePtrFromString(l.Path)
-	argv, argvErr := syscall.SlicePtrFromStrings(os.Args[1:])
-	env, envErr := syscall.SlicePtrFromStrings(os.Environ())
+	argv, argvErr := syscall.SlicePtrFromStrings(args)
+	env, envErr := syscall.SlicePtrFromStrings(environ)
 	if err := cmp.Or(pathErr, argvErr, envErr); err != nil {
 		return l.Path, err
 	}
@@ -149,6 +159,17 @@ func joinAndExec(members uintptr, path *byte, argv, env **byte) (joined bool, er
 	}
 	_, _, errno = syscall.RawSyscall(syscall.SYS_EXECVE, uintptr(unsafe.Pointer(path)), uintptr(unsafe.Pointer(argv)), uintptr(unsafe.Pointer(env)))
 	return true, errno
+}
+
+// changeUserOfThread is enough before an exec, which ends the other threads. becomeUser must interrupt each of them.
+func changeUserOfThread(u *syscall.Credential) error {
+	_, _, groups := syscall.RawSyscall(syscall.SYS_SETGROUPS, uintptr(len(u.Groups)), uintptr(unsafe.Pointer(unsafe.SliceData(u.Groups))), 0)
+	_, _, gid := syscall.RawSyscall(syscall.SYS_SETGID, uintptr(u.Gid), 0, 0)
+	_, _, uid := syscall.RawSyscall(syscall.SYS_SETUID, uintptr(u.Uid), 0, 0)
+	if errno := cmp.Or(groups, gid, uid); errno != 0 {
+		return errno
+	}
+	return nil
 }
 
 func becomeUser(u *syscall.Credential) error {

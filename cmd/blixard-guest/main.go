@@ -48,7 +48,17 @@ func main() {
 	pressed := pid1.Start(out, params.Name)
 	switch config, err := container.Read("/"); {
 	case err == nil:
-		runProgram(out, params, config, pressed)
+		g := prepareGuest(out, params, config.Token)
+		go func() {
+			<-g.server.Ready // /dev is missing while the root directory changes
+			pid1.ServeAgent(out, params, g.server)
+		}()
+		g.runProgram(params, config, pressed)
+	case params.Template:
+		g := prepareGuest(out, params, "")
+		identity := g.awaitIdentity(out)
+		copy(params.Nets[:], identity.Nets)
+		g.runProgram(params, identity.Config, pressed)
 	case errors.Is(err, os.ErrNotExist):
 		out.Printf("up")
 		out.Drain()

@@ -30,8 +30,38 @@ import (
 // clientTimeout is how long a program waits for the client that has created its VM.
 const clientTimeout = time.Minute
 
+// guest has what the agent prepares without the configuration of its program.
+type guest struct {
+	log, exitPort io.Writer
+	printk        *os.File
+	interfaces    pid1.Interfaces
+	system        container.System
+	standby       *standby
+	server        *agent.Server
+	err           error // of the preparation
+}
+
+func prepareGuest(out *pid1.Console, p boot.Params, token string) *guest {
+	g := &guest{log: out.File, exitPort: io.Discard, server: &agent.Server{Ready: make(chan struct{})}}
+	if port, err := pid1.OpenOutput(p, container.LogPort, token); err == nil {
+		g.log = port
+	}
+	if port, err := pid1.OpenOutput(p, container.ExitPort, token); err == nil {
+		g.exitPort = port
+	}
+	g.printk, _ = os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
+	_, _ = g.printk.WriteAt([]byte("4"), 0)                              // the log shows errors from now on, such as a lack of memory
+	_ = os.RemoveAll("/modules")                                         // they are loaded, and their files use memory
+	var errs [3]error
+	_, errs[0] = g.interfaces.Configure([]boot.Net{pid1.Loopback})
+	g.system, errs[1] = container.Prepare()
+	g.standby, errs[2] = startStandby() // inherits the limits of Prepare
+	g.err = errors.Join(errs[:]...)
+	return g
+}
+
 // runProgram runs the program of a container image, and then ends the guest.
-func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <-chan pid1.Press) {
+func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pid1.Press) {
 	stop := newStopper()
 	stopping := stop.requested
 	go func() {
@@ -40,29 +70,24 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 			stop.begin(c.StopGrace - min(c.StopGrace/4, 5*time.Second))
 		}
 	}()
-	var log io.Writer = out.File
-	if port, err := pid1.OpenOutput(p, container.LogPort, c.Token); err == nil {
-		log = port
+	_, netErr := g.interfaces.Configure(p.Nets.List())
+	pid1.MarkTime("network configured")
+	log, err := g.log, g.err
+	if err == nil {
+		_, err = c.Enter(g.system, p, func(err error) { fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
 	}
-	exitPort, portErr := pid1.OpenOutput(p, container.ExitPort, c.Token)
-	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
-	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
-	interfaces := new(pid1.Interfaces)
-	_, netErr := interfaces.Configure(append(p.Nets.List(), pid1.Loopback))
-	_ = os.RemoveAll("/modules") // they are loaded, and their files use memory
-	_, err := c.Enter(p, func(err error) { fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
 	pid1.MarkTime("image mounted")
 
-	ns, program := &namespace{ready: make(chan struct{}), options: c.Options}, agent.NewMain(log)
+	ns, program := &namespace{ready: make(chan struct{}), options: c.Options, standby: g.standby}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname}, c.Env...), Dir: c.Dir, User: c.User, Groups: c.Groups}
 	if isSystemd(c) {
 		command.Env = append([]string{"container=blixard"}, command.Env...) // systemd before version 248 ignores /.dockerenv
 	}
 	secrets := newSecrets(c)
-	go pid1.ServeAgent(out, p, &agent.Server{
-		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(c, interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
-		Stop: stop.setGrace, Secrets: secrets.receive, SecretEnv: secrets.variables,
-	})
+	s := g.server
+	s.Defaults, s.Start, s.Main, s.Stop = command, ns.startInside, program, stop.setGrace
+	s.Restored, s.Freezer, s.Secrets, s.SecretEnv = refresher(c, &g.interfaces), pid1.FileSystems{Hidden: c.Layer()}, secrets.receive, secrets.variables
+	close(s.Ready)
 	program.KeepInput = c.KeepInput
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
@@ -99,11 +124,9 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	if exit.Message != "" {
 		fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: %s\n", exit.Message)
 	}
-	if portErr == nil {
-		_ = json.NewEncoder(exitPort).Encode(exit)
-	}
+	_ = json.NewEncoder(g.exitPort).Encode(exit)
 	program.Finish(stopping, exit)
-	_, _ = printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
+	_, _ = g.printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
 	pid1.PowerOff()
 }
 
@@ -133,24 +156,15 @@ func refresher(c *container.Config, interfaces *pid1.Interfaces) func(agent.Rest
 type namespace struct {
 	ready   chan struct{} // closed when init runs
 	init    *exec.Cmd
-	file    *os.File
+	standby *standby
 	options container.Options
 }
 
 // startInit starts the first process. Only a process in the namespace can mount its /proc, so the
 // launcher runs first.
 func (n *namespace) startInit(cmd *exec.Cmd) error {
-	outerProc, err := os.Open("/proc")
-	if err != nil {
+	if err := n.standby.launch(cmd, launch{First: true, Init: n.options.Init, Limits: n.options.Limits, Cgroup: container.MainCgroup}); err != nil {
 		return err
-	}
-	defer outerProc.Close()
-	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
-	if err := startLauncher(cmd, launch{First: true, Init: n.options.Init, Limits: n.options.Limits, Cgroup: container.MainCgroup}); err != nil {
-		return err
-	}
-	if fd, err := unix.Openat(int(outerProc.Fd()), fmt.Sprintf("%d/ns/pid", cmd.Process.Pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
-		n.file = os.NewFile(uintptr(fd), "PID namespace")
 	}
 	n.init = cmd
 	close(n.ready)
@@ -164,7 +178,7 @@ func (n *namespace) startInside(cmd *exec.Cmd) error {
 	started := make(chan error)
 	go func() {
 		runtime.LockOSThread() // and never unlocked, so that the changed thread ends with this goroutine
-		if err := unix.Setns(int(n.file.Fd()), unix.CLONE_NEWPID); err != nil {
+		if err := unix.Setns(int(n.standby.namespace.Fd()), unix.CLONE_NEWPID); err != nil {
 			started <- fmt.Errorf("enter the namespace of the main program: %v", err)
 			return
 		}

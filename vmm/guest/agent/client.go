@@ -159,6 +159,13 @@ func (c *Client) SetRestored(ctx context.Context, r Restored) (time.Duration, er
 	return time.Duration(res.StepMS) * time.Millisecond, err
 }
 
+// SetIdentity gives a guest from a template its identity in JSON, with the time and the seed of r. A guest that has an
+// identity keeps it. Without an identity, the call only waits for the agent.
+func (c *Client) SetIdentity(ctx context.Context, identity []byte, r Restored) error {
+	_, err := c.call(ctx, request{Op: opIdentity, Identity: identity, Restored: r}, Output{})
+	return err
+}
+
 // CopyFrom writes files of the guest to w, as a tar archive.
 func (c *Client) CopyFrom(ctx context.Context, from Copy, w io.Writer) error {
 	_, err := c.call(ctx, request{Op: opPack, Copy: from}, Output{Stdout: w})

@@ -37,7 +37,11 @@
 // unknown operations. TestClientTalksToFirstAgent has the bytes of the first version.
 package agent
 
-import "github.com/blixard/blixard/vmm/guest/boot"
+import (
+	"encoding/json"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+)
 
 // Channel is a byte stream between a guest and its host.
 type Channel struct {
@@ -63,15 +67,17 @@ const (
 	opProcesses = "processes"
 	opSockets   = "sockets"
 	opSecrets   = "secrets"
+	opIdentity  = "identity"
 )
 
 type request struct {
-	Op       string   `json:"op"`
-	Command  Command  `json:"command,omitzero"`
-	Copy     Copy     `json:"copy,omitzero"`
-	Restored Restored `json:"restored,omitzero"`
-	Signal   string   `json:"signal,omitempty"`
-	GraceMS  int64    `json:"grace_ms,omitempty"`
+	Op       string          `json:"op"`
+	Command  Command         `json:"command,omitzero"`
+	Copy     Copy            `json:"copy,omitzero"`
+	Restored Restored        `json:"restored,omitzero"`
+	Identity json.RawMessage `json:"identity,omitempty"`
+	Signal   string          `json:"signal,omitempty"`
+	GraceMS  int64           `json:"grace_ms,omitempty"`
 }
 
 type result struct {

@@ -35,6 +35,10 @@ type Server struct {
 	Secrets func([]Secret) error
 	// SecretEnv waits for the secrets, and returns the variables that they add to Defaults.
 	SecretEnv func() []string
+	// Identity receives the arguments of Client.SetIdentity.
+	Identity func(identity []byte, r Restored) error
+	// Ready delays all other requests until it is closed. The other fields may change until then.
+	Ready chan struct{}
 
 	secretsOnce sync.Once
 	secretsErr  error
@@ -109,6 +113,14 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 	var r request
 	if err := json.Unmarshal(payload, &r); err != nil {
 		return res, err
+	}
+	if r.Op == opIdentity && s.Identity != nil {
+		return res, s.Identity(r.Identity, r.Restored)
+	}
+	if s.Ready != nil {
+		if <-s.Ready; st.ctx.Err() != nil {
+			return res, context.Cause(st.ctx)
+		}
 	}
 	switch {
 	case r.Op == opPing:

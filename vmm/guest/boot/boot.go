@@ -27,7 +27,15 @@ type Params struct {
 	// Disks is blixard.disks: the names of vda, vdb and so on, with commas between them. Without it, the
 	// name of a disk is its serial number.
 	Disks string
+	// Template is blixard.template: the guest becomes a template, and gets its other parameters later.
+	Template bool
 }
+
+// TemplateParam sets Params.Template.
+const TemplateParam = "blixard.template"
+
+// PlaceholderMAC returns the address of the i-th interface of a template.
+func PlaceholderMAC(i int) string { return fmt.Sprintf("02:00:00:00:00:%02x", i) }
 
 // VsockParam sets Params.Vsock.
 const VsockParam = "blixard.agent=vsock"
@@ -74,6 +82,8 @@ func (p *Params) Set(key, value string) (err error) {
 		if p.Vsock = value == "vsock"; !p.Vsock {
 			err = errors.New("want vsock")
 		}
+	case TemplateParam:
+		p.Template = true
 	case "blixard.disks":
 		p.Disks = value
 	case "ip":

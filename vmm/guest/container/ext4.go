@@ -25,7 +25,47 @@ import (
 //go:embed empty.ext4.gz
 var empty []byte
 
-const blockSize = 4096
+// emptyLayer is like empty, with the default size of a layer. The command for it also has '-i 16384 -d DIR'.
+// DIR has the directory work, and spareDir with its files.
+//
+//go:embed layer.ext4.gz
+var emptyLayer []byte
+
+const (
+	blockSize       = 4096
+	each            = 4 + blockSize // bytes of a block with its number
+	emptyLayerBytes = 20 << 30
+)
+
+func gunzip(packed []byte) ([]byte, error) {
+	z, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(z)
+}
+
+// FormatLayer writes a file system to the new file of a writable layer, on the host. A guest formats a small layer itself.
+func FormatLayer(disk io.WriterAt, size int64) error {
+	if size < emptyLayerBytes {
+		return nil
+	}
+	blocks, err := gunzip(emptyLayer)
+	for ; err == nil && len(blocks) > 0; blocks = blocks[each:] {
+		_, err = disk.WriteAt(blocks[4:each], int64(binary.LittleEndian.Uint32(blocks))*blockSize)
+	}
+	return err
+}
+
+// fillsDisk reports whether a disk has an ext4 file system of its own size.
+func fillsDisk(disk *os.File) bool {
+	const start, blocks, logBlockSize, magic = 1024, 0x4, 0x18, 0x38
+	super, le := make([]byte, 64), binary.LittleEndian
+	_ = unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_RANDOM) // no read-ahead
+	_, err := disk.ReadAt(super, start)
+	size, _ := disk.Seek(0, io.SeekEnd)
+	return err == nil && le.Uint16(super[magic:]) == unix.EXT4_SUPER_MAGIC && int64(le.Uint32(super[blocks:]))<<(10+le.Uint32(super[logBlockSize:])) == size
+}
 
 var errTooSmall = errors.New("the disk has less than 16 MiB")
 
@@ -42,15 +82,10 @@ func formatIfBlank(disk *os.File) error {
 	if _, err := disk.ReadAt(begin, 0); err != nil {
 		return err
 	}
-	z, err := gzip.NewReader(bytes.NewReader(empty))
+	blocks, err := gunzip(empty)
 	if err != nil {
 		return err
 	}
-	blocks, err := io.ReadAll(z)
-	if err != nil {
-		return err
-	}
-	const each = 4 + blockSize
 	for block := range slices.Chunk(blocks[each:], each) {
 		if at := int(binary.LittleEndian.Uint32(block)) * blockSize; at < len(begin) && bytes.HasPrefix(begin[at:], block[4:]) {
 			clear(begin[at : at+blockSize]) // left by an interrupted format
@@ -81,6 +116,9 @@ func mountExt4(device, dir string) error {
 		return err
 	}
 	defer disk.Close()
+	if fillsDisk(disk) {
+		return mountAt(device, dir, "ext4", 0, "noinit_itable,discard")
+	}
 	if err := formatIfBlank(disk); err != nil {
 		return fmt.Errorf("format %s: %w", device, err)
 	}
@@ -149,9 +187,11 @@ func releaseReserve(device, dir string) {
 
 func restoreReserve(device string, layer *os.File) {
 	fd := int(layer.Fd())
-	_ = unix.Mkdirat(fd, spareDir, 0o700) // exists after the first start
-	for i := range spareInodes {
-		_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
+	if unix.Fstatat(fd, fmt.Sprint(spareDir, "/", spareInodes-1), new(unix.Stat_t), 0) != nil {
+		_ = unix.Mkdirat(fd, spareDir, 0o700) // may exist
+		for i := range spareInodes {
+			_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
+		}
 	}
 	// The kernel's own number depends on the size at the time of the mount. The number would grow at the second start, and hide the
 	// space that a user has freed.

@@ -92,3 +92,20 @@ func TestInterruptedFormatIsRepeated(t *testing.T) {
 		t.Errorf("the disk has no superblock: %v", err)
 	}
 }
+
+func TestHostFormatsValidLayer(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := errors.Join(f.Truncate(emptyLayerBytes), FormatLayer(f, emptyLayerBytes)); err != nil || !fillsDisk(f) {
+		t.Fatalf("the file system does not fill its disk: %v", err)
+	}
+	if f.Truncate(emptyLayerBytes + 1<<30); fillsDisk(f) {
+		t.Error("the file system would not grow with its disk")
+	}
+	if out, err := exec.Command("e2fsck", "-fn", f.Name()).CombinedOutput(); err != nil && !errors.Is(err, exec.ErrNotFound) {
+		t.Errorf("e2fsck: %v\n%s", err, out)
+	}
+}

@@ -40,7 +40,7 @@ const (
 // Enter makes the image the root directory of this process, and mounts everything that the program
 // sees. Enter reports whether the writable layer was used by an earlier start. Problems that need not
 // stop the program go to warn: a VM must start, so that its user can repair it.
-func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
+func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used bool, err error) {
 	layer, err := findDisk(p, layerDisk)
 	if err != nil {
 		return false, err
@@ -52,7 +52,7 @@ func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
 		return used, err
 	}
 	defer restoreReserve(layer, c.layer)
-	if err := c.switchRoot(); err != nil {
+	if err := c.switchRoot(system); err != nil {
 		return used, err
 	}
 	for _, err := range []error{offerModules(p), c.writeNames(c.Hostname, p.Nets.List())} {
@@ -60,6 +60,7 @@ func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
 			warn(err)
 		}
 	}
+	c.scanPartitions()
 	if err := c.configureKernel(); err != nil {
 		return used, err
 	}
@@ -163,20 +164,11 @@ func chooseLayer(disk string, layers []uint64, warn func(error)) (upper, work st
 
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
 // absolute links of the image lead to places in the image.
-func (c *Config) switchRoot() error {
-	agent, err := unix.OpenTree(unix.AT_FDCWD, "/init", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-	if err != nil {
-		return fmt.Errorf("open the agent: %w", err)
-	}
-	defer unix.Close(agent)
+func (c *Config) switchRoot(system System) error {
 	if err := cmp.Or(os.Chdir(rootDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot("."), os.Chdir("/")); err != nil {
 		return fmt.Errorf("change the root directory: %w", err)
 	}
-	if err := c.mountSystem(); err != nil {
-		return err
-	}
-	return cmp.Or(os.Mkdir(ownDir, 0o755), os.WriteFile(AgentPath, nil, 0o755),
-		os.NewSyscallError("mount the agent", unix.MoveMount(agent, "", unix.AT_FDCWD, AgentPath, unix.MOVE_MOUNT_F_EMPTY_PATH)))
+	return c.attachSystem(system)
 }
 
 // mountInRoot mounts m at its path. firstStart is set at the first start of a VM.
@@ -217,6 +209,9 @@ const diskTimeout = 10 * time.Second
 
 // findDisk waits for the disk with a name, and returns its device.
 func findDisk(p boot.Params, name string) (string, error) {
+	if device, ok := knownDisks[name]; ok {
+		return device, nil
+	}
 	for end := time.Now().Add(diskTimeout); ; time.Sleep(5 * time.Millisecond) {
 		if device, err := p.FindDisk(os.DirFS("/sys/block"), name); err == nil || time.Now().After(end) {
 			return "/dev/" + device, err

@@ -15,9 +15,33 @@ import (
 	"github.com/blixard/blixard/vmm/guest/modprobe"
 )
 
-// mountSystem mounts the kernel's file systems, and creates the files that Docker gives each container.
-func (c *Config) mountSystem() error {
-	const plain = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+// System has the kernel's file systems for the program, as a descriptor for each of systemDirs.
+type System []int
+
+var systemDirs = []string{"/proc", "/sys", "/dev"}
+
+const (
+	// systemDir has these file systems until Enter.
+	systemDir = "/blixard/system"
+	plain     = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+)
+
+// Prepare does the part of the set-up that is the same for all VMs, so that a template includes it.
+func Prepare() (s System, err error) {
+	if err := cmp.Or(mountSystem(), setDefaults(), os.Mkdir(rootDir, 0o755), os.Mkdir(imageDir, 0o755), os.Mkdir(layerDir, 0o755)); err != nil {
+		return nil, err
+	}
+	for _, dir := range systemDirs {
+		fd, err := unix.Open(systemDir+dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return nil, err
+		}
+		s = append(s, fd)
+	}
+	return s, nil
+}
+
+func mountSystem() error {
 	for _, m := range []struct {
 		kind, dir string
 		flags     uintptr
@@ -25,14 +49,31 @@ func (c *Config) mountSystem() error {
 	}{
 		{"proc", "/proc", plain, ""}, {"sysfs", "/sys", plain, ""}, {"cgroup2", "/sys/fs/cgroup", plain, ""}, {"devtmpfs", "/dev", unix.MS_NOSUID, ""},
 		{"devpts", "/dev/pts", plain &^ unix.MS_NODEV, "ptmxmode=0666,mode=620,gid=5"}, {"mqueue", "/dev/mqueue", plain, ""},
-		{"tmpfs", "/dev/shm", plain, fmt.Sprint("mode=1777,size=", cmp.Or(c.ShmBytes, 64<<20))},
+		{"tmpfs", "/dev/shm", plain, "mode=1777,size=64m"},
 	} {
-		if err := mountAt(m.kind, m.dir, m.kind, m.flags, m.options); err != nil && !errors.Is(err, unix.ENODEV) { // a kernel may lack mqueue
+		if err := mountAt(m.kind, systemDir+m.dir, m.kind, m.flags, m.options); err != nil && !errors.Is(err, unix.ENODEV) { // a kernel may lack mqueue
 			return err
 		}
 	}
 	for name, target := range map[string]string{"fd": "self/fd", "stdin": "self/fd/0", "stdout": "self/fd/1", "stderr": "self/fd/2", "core": "kcore"} {
 		if err := os.Symlink("/proc/"+target, "/dev/"+name); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(os.MkdirAll(ModulesDir, 0o755), os.WriteFile(AgentPath, nil, 0o755),
+		os.NewSyscallError("mount the agent", unix.Mount("/init", systemDir+AgentPath, "", unix.MS_BIND, "")))
+}
+
+// attachSystem moves the kernel's file systems to the new root, and creates the files that Docker gives each container.
+func (c *Config) attachSystem(s System) error {
+	for i, dir := range systemDirs {
+		const flags = unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_SYMLINKS
+		if err := cmp.Or(os.MkdirAll(dir, 0o755), unix.MoveMount(s[i], "", unix.AT_FDCWD, dir, flags), unix.Close(s[i])); err != nil {
+			return fmt.Errorf("mount %s: %w", dir, err)
+		}
+	}
+	if c.ShmBytes != 0 {
+		if err := mountAt("tmpfs", "/dev/shm", "tmpfs", plain|unix.MS_REMOUNT, fmt.Sprint("size=", c.ShmBytes)); err != nil {
 			return err
 		}
 	}
@@ -58,6 +99,14 @@ func (c *Config) configureKernel() error {
 			return fmt.Errorf("set the domain name: %w", err)
 		}
 	}
+	if err := setSysctls(c.Sysctls); err != nil || c.Limits.Pids == 0 {
+		return err
+	}
+	return limitPids(c.Limits.Pids)
+}
+
+// setDefaults sets the limits and parameters that don't depend on the VM.
+func setDefaults() error {
 	for resource, n := range map[int]uint64{
 		unix.RLIMIT_NOFILE: 1 << 20, unix.RLIMIT_SIGPENDING: 1 << 16, unix.RLIMIT_NPROC: unix.RLIM_INFINITY, unix.RLIMIT_CORE: unix.RLIM_INFINITY,
 	} {
@@ -69,13 +118,14 @@ func (c *Config) configureKernel() error {
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for a bad pointer
 	keptFree := [2]string{"vm.min_free_kbytes", fmt.Sprint(min(max(info.Totalram>>10/256, 2048), 64<<10))}
-	for _, s := range slices.Concat(defaultSysctls, [][2]string{keptFree}, c.Sysctls) {
+	return setSysctls(slices.Concat(defaultSysctls, [][2]string{keptFree}))
+}
+
+func setSysctls(list [][2]string) error {
+	for _, s := range list {
 		if err := setSysctl(s[0], s[1]); err != nil {
 			return err
 		}
-	}
-	if c.Limits.Pids != 0 {
-		return limitPids(c.Limits.Pids)
 	}
 	return nil
 }
@@ -109,12 +159,16 @@ func setSysctl(name, value string) error {
 
 // offerModules lets the kernel load modules on demand, with the agent as its modprobe. The modprobe of an image finds them, too.
 func offerModules(p boot.Params) error {
-	device, err := p.FindDisk(os.DirFS("/sys/block"), modulesDisk) // disks appear together
-	if err != nil {
-		return nil
+	device, known := knownDisks[modulesDisk]
+	if !known {
+		name, err := p.FindDisk(os.DirFS("/sys/block"), modulesDisk) // disks appear together
+		if err != nil {
+			return nil
+		}
+		device = "/dev/" + name
 	}
 	helper := filepath.Join(ownDir, modprobe.Name)
-	if err := cmp.Or(mountAt("/dev/"+device, ModulesDir, "erofs", unix.MS_RDONLY, ""), os.Symlink(AgentPath, helper)); err != nil {
+	if err := cmp.Or(mountAt(device, ModulesDir, "erofs", unix.MS_RDONLY, ""), os.Symlink(AgentPath, helper)); err != nil {
 		return err
 	}
 	var name unix.Utsname

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,6 +33,33 @@ type Interface struct {
 type Interfaces struct {
 	mu       sync.Mutex
 	byDevice map[string]Interface
+	// placeholders are the interfaces of a template, in the order of the host.
+	placeholders []Interface
+}
+
+// FindPlaceholders notes the interfaces of a template.
+func (s *Interfaces) FindPlaceholders() {
+	all, _ := net.Interfaces() // ReplacePlaceholders reports missing ones
+	for n := range all {
+		if i := slices.IndexFunc(all, func(i net.Interface) bool { return i.HardwareAddr.String() == boot.PlaceholderMAC(n) }); i >= 0 {
+			s.placeholders = append(s.placeholders, Interface{Name: all[i].Name, index: all[i].Index})
+		}
+	}
+}
+
+// ReplacePlaceholders gives the interfaces of a template the MAC addresses of nets. The call must precede Configure.
+func (s *Interfaces) ReplacePlaceholders(nets []boot.Net) error {
+	if len(nets) != len(s.placeholders) {
+		return fmt.Errorf("the template has %d interfaces, and the VM %d", len(s.placeholders), len(nets))
+	}
+	for i, n := range nets {
+		mac, err := net.ParseMAC(n.MAC)
+		if err := cmp.Or(err, setLink(s.placeholders[i].index, 0, attribute(unix.IFLA_ADDRESS, []byte(mac)))); err != nil {
+			return fmt.Errorf("set the MAC address of %s: %w", n.Device, err)
+		}
+		s.placeholders[i].Net = n
+	}
+	return nil
 }
 
 // Configure waits for interfaces, gives them their addresses and routes, and returns those that it has changed.
@@ -51,7 +79,7 @@ func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error)
 			i.Net = n
 			err = i.reset()
 		default:
-			i, err = findInterface(n)
+			i, err = s.findInterface(n)
 		}
 		if err == nil {
 			err = i.configure()
@@ -65,7 +93,12 @@ func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error)
 }
 
 // findInterface waits for the interface with n's MAC address, or else its device name.
-func findInterface(n boot.Net) (Interface, error) {
+func (s *Interfaces) findInterface(n boot.Net) (Interface, error) {
+	for _, i := range s.placeholders {
+		if i.Net == n {
+			return i, nil
+		}
+	}
 	for wait := 5 * time.Millisecond; wait < 10*time.Second; wait *= 2 {
 		all, _ := net.Interfaces()
 		for _, i := range all {

@@ -1,0 +1,88 @@
+package container
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+)
+
+// Identity is what a guest from a template gets from its host. Disks and Nets have the order of the placeholders.
+type Identity struct {
+	Config *Config    `json:"config"`
+	Disks  []Disk     `json:"disks"`
+	Nets   []boot.Net `json:"nets"`
+}
+
+// Disk is a disk that has replaced a placeholder.
+type Disk struct {
+	Name     string `json:"name"`
+	ReadOnly bool   `json:"read_only,omitempty"`
+}
+
+// knownDisks has the device of each disk after Placeholders.Replace, by name.
+var knownDisks = map[string]string{}
+
+// Placeholders are the devices of a template's disks. They are empty, so the kernel has no cached blocks of them.
+type Placeholders []string
+
+// FindPlaceholders returns the disks whose serial numbers are 0, 1 and so on.
+func FindPlaceholders() (list Placeholders) {
+	for {
+		device, err := boot.Params{}.FindDisk(os.DirFS("/sys/block"), strconv.Itoa(len(list)))
+		if err != nil {
+			return list
+		}
+		list = append(list, "/dev/"+device)
+	}
+}
+
+// Replace waits until the kernel has the sizes of the real disks, and marks the read-only ones. QEMU enforces that mark.
+func (list Placeholders) Replace(disks []Disk) error {
+	if len(disks) != len(list) {
+		return fmt.Errorf("the template has %d disks, and the VM %d", len(list), len(disks))
+	}
+	for i, d := range disks {
+		if err := d.adopt(list[i]); err != nil {
+			return fmt.Errorf("disk %s: %w", d.Name, err)
+		}
+		knownDisks[d.Name] = list[i]
+	}
+	return nil
+}
+
+func (d Disk) adopt(device string) error {
+	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	for end := time.Now().Add(diskTimeout); ; time.Sleep(time.Millisecond) {
+		if size, _ := unix.Seek(fd, 0, unix.SEEK_END); size > 0 {
+			break
+		} else if time.Now().After(end) {
+			return unix.ENOMEDIUM
+		}
+	}
+	if d.ReadOnly {
+		return unix.IoctlSetPointerInt(fd, unix.BLKROSET, 1)
+	}
+	return nil
+}
+
+// scanPartitions reads the partition tables of the disks that the program gets as devices, as a boot does.
+func (c *Config) scanPartitions() {
+	for name, device := range knownDisks {
+		if name == imageDisk || name == layerDisk || name == modulesDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
+			continue
+		}
+		if f, err := os.Open(device); err == nil {
+			_, _ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0), f.Close() // a boot also ignores a bad table
+		}
+	}
+}

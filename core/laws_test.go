@@ -67,11 +67,12 @@ var layers = []string{
 	"vmm/driver/microvm",
 	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn vmm/secretcache",
 	"vmm/driver/*",
-	"vmm/backup vmm/hardware vmm/migrate vmm/network/router/routerproc",
+	"vmm/backup vmm/storage/templates vmm/hardware vmm/migrate vmm/network/router/routerproc",
 	"vmm/driver",
 	"vmm/storage vmm/network vmm/isolate",
 	"vmm/network/*",
 	"vmm/storage/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
+	"vmm/template",
 	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
 	"vmm/holder vmm/hypervisor vmm/netplan vmm/replica",
 	"vmm/bootspec vmm/shim",
@@ -100,7 +101,7 @@ var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records", "core/secrets",
 	"core/ipam", "core/layers", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
-	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
+	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage", "vmm/template",
 }
 
 var impureImports = []string{

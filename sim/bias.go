@@ -24,7 +24,7 @@ var biases = []bias{
 	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
 	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations},
-	{10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating}, {3, Voting},
+	{10, snapshotFailures}, {7, Backups}, {3, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting},
 }
 
 // drawBias gives three of four seeds a bias.
@@ -286,13 +286,13 @@ func Shares(c *Config) {
 	c.Mix.Shares, c.Mix.ShareFails, c.Mix.Snapshots, c.Mix.Migrations = 0.8, 0.3, 0, 0
 }
 
-// WarmStarts restarts a few VMs often, mostly from saved boots. Daemons crash while they save a boot or
+// Templates restarts a few VMs often, mostly from templates. Daemons crash while they save one or
 // extend leases.
-func WarmStarts(c *Config) {
+func Templates(c *Config) {
 	c.useImageVMs()
-	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.SavedBoots = 8, 4, time.Second, 1
-	c.Mix.WarmStarts, c.Mix.WarmFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Migrations = 1, 0.3, 0.5, 0, 0
-	c.enablePoints(chance.Stream(c.Seed, "warming"), 2, true, slices.Concat(crashpoint.BootSaved.Names(), crashpoint.Extend.Names())...)
+	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.TemplateLimit = 8, 4, time.Second, 2
+	c.Mix.Templates, c.Mix.TemplateFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Migrations = 0.9, 0.3, 0.5, 0, 0
+	c.enablePoints(chance.Stream(c.Seed, "templates"), 2, true, slices.Concat(crashpoint.TemplateSaved.Names(), crashpoint.Extend.Names())...)
 	c.Mix.CrashGap = 15 * time.Second
 }
 
@@ -387,6 +387,6 @@ func Ballooning(c *Config) {
 func (c *Config) useImageVMs() {
 	QuickConvergence(c)
 	reduceFaults(c)
-	c.Mix.Files, c.Mix.Names, c.Mix.Small, c.Mix.Shares, c.Mix.WarmStarts = 1, 6, false, 0, 0
+	c.Mix.Files, c.Mix.Names, c.Mix.Small, c.Mix.Shares, c.Mix.Templates = 1, 6, false, 0, 0
 	c.Mix.BuildFails, c.Mix.ForkFails, c.Mix.EarlyExit, c.Mix.LateExit, c.Mix.BootHangs = 0, 0, 0, 0, 0
 }

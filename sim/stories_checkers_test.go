@@ -9,19 +9,39 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 )
 
-func TestSavedBootIsNotUsedWithAnotherCommandLine(t *testing.T) {
+func TestTemplateIsNotUsedWithAnotherCommandLine(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()
-	s.MustDo(client.Create, "a", WarmVM())
+	s.MustDo(client.Create, "a", TemplateVM())
 	_, host := s.AwaitRunning("a")
-	s.Until("the boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
-	spec := WarmVM()
+	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
+	spec := TemplateVM()
 	spec.GetImage().Cmdline = "quiet"
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)
 	s.Wait(time.Minute)
-	if s.AwaitRunning("a"); s.View().VM("a").Status.Warm {
-		t.Error("the VM resumed from the boot with the old command line")
+	if s.AwaitRunning("a"); s.View().VM("a").Status.FromTemplate {
+		t.Error("the VM has started from the template with the old command line")
+	}
+}
+
+func TestVMStartsDespiteStaleOrDeletedTemplate(t *testing.T) {
+	for _, failpoint := range []string{"TemplateStale", "TemplateDeleted"} {
+		t.Run(failpoint, func(t *testing.T) {
+			s := newStory(t, Config{})
+			s.UploadImage()
+			s.MustDo(client.Create, "a", TemplateVM())
+			_, host := s.AwaitRunning("a")
+			s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
+			s.ArmFailpointFor(host, failpoint, time.Millisecond)
+			s.MustDo(client.Restart, "a", nil)
+			s.Until("the template is gone", time.Minute, func() bool { return !s.HasTemplate(host) })
+			s.Wait(time.Minute)
+			s.AwaitRunning("a")
+			if st := s.View().VM("a").Status; st.FromTemplate != (failpoint == "TemplateDeleted") || st.Failures != 0 {
+				t.Error(st)
+			}
+		})
 	}
 }
 

@@ -168,19 +168,15 @@ func SharingVM() *logv1.VMSpec {
 	return s
 }
 
-// WarmVM returns an ImageVM with warm starts, no disk, and the restart policy never.
-func WarmVM() *logv1.VMSpec {
+// TemplateVM returns an ImageVM with a program, and the restart policy never.
+func TemplateVM() *logv1.VMSpec {
 	s := ImageVM()
-	s.GetImage().Disks = nil
-	s.Restart, s.Warm = logv1.RestartPolicy_RESTART_POLICY_NEVER, true
+	s.Source, s.Restart = &logv1.VMSpec_Image{Image: client.ProgramImage()}, logv1.RestartPolicy_RESTART_POLICY_NEVER
 	return s
 }
 
-// HasSavedBoot reports whether a machine has the saved boot of a VM.
-func (s *Story) HasSavedBoot(m *world.Machine, name string) bool {
-	v := s.View()
-	return v != nil && m.SavedBoots[v.VM(name).GetUid()] != nil
-}
+// HasTemplate reports whether a machine has any template.
+func (s *Story) HasTemplate(m *world.Machine) bool { return len(m.Templates) > 0 }
 
 // UploadingServer returns a server that is relaying an archive to a host, or nil.
 func (s *Story) UploadingServer() *world.Machine {
@@ -206,7 +202,7 @@ func (s *Story) DeleteSnapshot(name string) {
 	s.Until("its snapshot is gone", time.Minute, func() bool { return s.View() != nil && s.Snapshot(name) == nil })
 }
 
-// NeedsIdentity reports whether a VM has resumed from its saved boot, but not received its identity
+// NeedsIdentity reports whether a VM has resumed from its template, but not received its identity
 // yet.
 func (s *Story) NeedsIdentity(name string) bool {
 	v := s.View()

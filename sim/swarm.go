@@ -303,8 +303,8 @@ func drawMix(r *rand.Rand) Mix {
 	m.Migrations = drawRate(chance.Stream(seed, "moves"), 0.6)
 	m.Greedy = drawRate(chance.Stream(seed, "greedy"), 0.3)
 	m.Shares, m.ShareFails = drawRate(chance.Stream(seed, "virtiofs"), 1), 0.1+0.4*chance.Stream(seed, "shares fail").Float64()
-	m.WarmStarts, m.WarmFails = drawRate(chance.Stream(seed, "warm"), 2), 0.2+0.4*chance.Stream(seed, "warm fails").Float64()
-	m.SavedBoots = chance.Pick(chance.Stream(seed, "boots"), 0, 1)
+	m.Templates, m.TemplateFails = drawRate(chance.Stream(seed, "templates"), 2), 0.2+0.4*chance.Stream(seed, "template fails").Float64()
+	m.TemplateLimit = chance.Pick(chance.Stream(seed, "boots"), 0, 1)
 	m.Explorers = chance.Pick(chance.Stream(seed, "explorers"), 0, 0, 1)
 	m.MixedFeatures = chance.Stream(seed, "uneven").IntN(4) == 0
 	m.SharedPorts = chance.Stream(seed, "ports in common").IntN(3) == 0

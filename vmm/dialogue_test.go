@@ -283,8 +283,8 @@ func (k *dialogueState) formatStatus() string {
 	if o.BootedMemoryMib != 0 {
 		s += fmt.Sprintf(" (memory %d of %d)", o.MemoryMib, o.BootedMemoryMib)
 	}
-	if o.Warm {
-		s += " (warm)"
+	if o.FromTemplate {
+		s += " (from a template)"
 	}
 	if o.MemoryMessage != "" {
 		s += " [memory: " + o.MemoryMessage + "]"

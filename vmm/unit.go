@@ -425,7 +425,7 @@ func (u *Unit) Observation() *logv1.Observation {
 	}
 	if u.Seen.Liveness == Alive {
 		o.BootedMemoryMib, o.MemoryMib, o.MemoryMessage = u.Seen.BootMiB, u.Seen.MemoryMiB, u.balloon.message
-		o.Warm, o.Boot = u.Seen.Warm, u.Seen.Boot
+		o.FromTemplate, o.Boot = u.Seen.FromTemplate, u.Seen.Boot
 	} else if u.finished || u.Seen.HandedOver != 0 { // a finished guest may never have booted, and a target continues from this report
 		o.Boot = u.Seen.Boot
 	}

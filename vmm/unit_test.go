@@ -31,12 +31,12 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 
 func TestObservationDescribesInstance(t *testing.T) {
 	r := adoptedRig(t)
-	r.report.BootMiB, r.report.MemoryMiB, r.report.Warm, r.report.Restored, r.report.Disks = 768, 512, true, 33, []string{"d1"}
+	r.report.BootMiB, r.report.MemoryMiB, r.report.FromTemplate, r.report.Restored, r.report.Disks = 768, 512, true, 33, []string{"d1"}
 	r.wantOrders()
 	want := &logv1.Observation{
 		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
 		Lease: shortLease.class, LeaseMs: shortLease.ms, AssignmentRevision: 53, SpecGeneration: 20, BuiltGeneration: 20,
-		BootedMemoryMib: 768, MemoryMib: 512, Warm: true, Restored: 33, Disks: []string{"d1"},
+		BootedMemoryMib: 768, MemoryMib: 512, FromTemplate: true, Restored: 33, Disks: []string{"d1"},
 	}
 	wantEqual(t, r.Observation(), want)
 
@@ -53,7 +53,7 @@ func TestObservationDescribesInstance(t *testing.T) {
 	r.wantBackoff(1, Start) // the spec generation stays until the new attempt is reported
 	want.Attempt, want.Phase, want.Reason, want.Message, want.ExitCode, want.Failures = 5, starting, "Starting", "attempt 5", 139, 1
 	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: crash.Reason, Message: crash.Message, ExitCode: 139}
-	want.BootedMemoryMib, want.MemoryMib, want.Warm = 0, 0, false
+	want.BootedMemoryMib, want.MemoryMib, want.FromTemplate = 0, 0, false
 	wantEqual(t, r.Observation(), want)
 
 	r.replaceVM()

@@ -772,10 +772,3 @@ func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 		t.Error(d.VM("web").Status)
 	}
 }
-
-// A saved boot would not match a disk that the guest has written since.
-func TestRollbackToWarmSpecIsRefusedWithAddedDisk(t *testing.T) {
-	s := webScene(t, statelessSpec(fields{"Warm": true}))
-	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statefulSpec()})
-	s.refuseField(&logv1.RollbackVMOp{Name: "web"}, logv1.ErrorCode_ERROR_CODE_INVALID, "spec.warm", text.WarmWithDisk, "data")
-}

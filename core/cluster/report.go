@@ -92,7 +92,8 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: tx.wallTime(), Sequence: o.Sequence,
 		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage, Replica: service.Observe(vm.Status, o),
 		Health: o.Health, HealthMessage: o.HealthMessage, Boot: o.Boot, LastFailure: vm.GetStatus().GetLastFailure(),
-		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, Warm: o.Warm, AssignmentRevision: o.AssignmentRevision,
+		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, FromTemplate: o.FromTemplate,
+		AssignmentRevision: o.AssignmentRevision,
 	}
 	tx.recordHealthChange(n, vm, o)
 	tx.recordDiskFull(n, vm, o)

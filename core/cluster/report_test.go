@@ -12,7 +12,7 @@ func TestStatusCopiesObservation(t *testing.T) {
 	all := fields{
 		"Phase": vmPaused, "Reason": "Odd", "Message": "message", "Attempt": 5, "ExitCode": 6, "Failures": 2, "SpecGeneration": 8, "BuiltGeneration": 9,
 		"BuildMessage": "build", "Health": logv1.HealthState_HEALTH_STATE_UNKNOWN, "HealthMessage": "health",
-		"BootedMemoryMib": 310, "MemoryMib": 290, "MemoryMessage": "memory", "Warm": true, "AssignmentRevision": 50,
+		"BootedMemoryMib": 310, "MemoryMib": 290, "MemoryMessage": "memory", "FromTemplate": true, "AssignmentRevision": 50,
 	}
 	revision := s.VM("web").AssignmentRevision
 	s.observe("web", all)

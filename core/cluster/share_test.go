@@ -104,7 +104,6 @@ func TestLimitsOfShares(t *testing.T) {
 		{`{"machine":"MACHINE_Q35",` + disks + `,` + share(7) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_CLOUD_HYPERVISOR",` + image + `,` + share(1) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_FIRECRACKER",` + image + `,` + share(1) + `}`, "spec.shares"},
-		{`{"warm":true,` + image + `,` + share(1) + `}`, "spec.warm"},
 		{`{"process":{"argv":["/bin/true"]},` + share(1) + `}`, "spec.shares"},
 		{`{"nixos":{},` + share(1) + `}`, "spec.shares"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"/srv"},{"tag":"a","source":"/srv/b"}]}`, "spec.shares[1].tag"},

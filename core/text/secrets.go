@@ -38,5 +38,4 @@ var (
 	ValueHidden = define("ValueHidden",
 		"the variable %[1]s has the value (hidden), which viewers see in place of each value",
 		"write the real value, or read the spec again with the role editor")
-	WarmWithSecrets = define("WarmWithSecrets", "a saved boot would keep the VM's secrets on the disk of its host", "remove warm, or the secrets")
 )

@@ -152,16 +152,7 @@ var (
 	VolumesNeedImage  = define("VolumesNeedImage", "only VMs with image or boot can have volumes", "remove them")
 	VolumesNeedWait   = define("VolumesNeedWait", "a VM with volumes runs only on the host that has them", "use ON_HOST_LOSS_WAIT, or remove on_host_loss")
 	VolumesOfNix      = define("VolumesOfNix", "VMs that Nix builds define their volumes themselves", "use nixos.disks, or microvm.volumes in the flake")
-	WarmNeedsImage    = define("WarmNeedsImage", "only VMs with boot can start from a saved boot", "remove it")
-	WarmWithDevices   = define("WarmWithDevices", "a VM with PCI devices can't start from a saved boot, which does not contain their state", "remove it")
-	WarmWithDisk      = define("WarmWithDisk",
-		"a VM that writes to the disk %[1]q can't start from a saved boot, because its memory would not match the disk",
-		"make the disk read-only, or remove warm")
-	ShareUserInvalid = define("ShareUserInvalid",
+	ShareUserInvalid  = define("ShareUserInvalid",
 		"the share can't have the user %[1]q", "use the number of your user id, with a container image and a mount point")
-	WarmWithShares = define("WarmWithShares",
-		"a VM with shares can't start from a saved boot, because its memory would not match the files",
-		"remove it")
-	WarmWithVolumes = define("WarmWithVolumes", "a VM with volumes can't start from a saved boot, because its memory would not match them", "remove it")
-	WordInvalid     = define("WordInvalid", "%[1]q is too long, or has characters that are not allowed", "use another value")
+	WordInvalid = define("WordInvalid", "%[1]q is too long, or has characters that are not allowed", "use another value")
 )

@@ -51,9 +51,6 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	if s.GetMachine() != 0 {
 		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.machine")
 	}
-	if s.GetWarm() {
-		add(logv1.Capability_CAPABILITY_WARM_START, "spec.warm")
-	}
 	if s.GetHealth().GetAgent() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.agent")
 	}
@@ -97,30 +94,6 @@ func Kinds(s *logv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 		return nil
 	}
 	return hypervisor.Able(wants)
-}
-
-// checkWarm rejects a warm start for a VM with state that persists between starts. The saved memory
-// would be inconsistent with that state.
-func checkWarm(s *logv1.VMSpec) *logv1.Error {
-	const field = "spec.warm"
-	switch {
-	case !s.GetWarm():
-		return nil
-	case s.GetImage() == nil:
-		return invalidField(field, text.WarmNeedsImage)
-	case len(s.GetVolumes()) > 0:
-		return invalidField(field, text.WarmWithVolumes)
-	case len(s.GetShares()) > 0:
-		return invalidField(field, text.WarmWithShares)
-	case len(s.GetDevices()) > 0:
-		return invalidField(field, text.WarmWithDevices)
-	}
-	for _, d := range s.GetImage().GetDisks() {
-		if !d.GetReadOnly() {
-			return invalidField(field, text.WarmWithDisk, d.GetName())
-		}
-	}
-	return nil
 }
 
 // checkHypervisor rejects a spec that its hypervisor does not support. Without a named hypervisor,

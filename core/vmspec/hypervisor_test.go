@@ -19,7 +19,7 @@ func TestEachFeatureRequiresItsCapability(t *testing.T) {
 		`networks: [{}, {network: "a"}]`:          "networks: networks",
 		`volumes {} devices {}`:                   "volumes: volumes, devices: devices",
 		`shares {} health {agent {}}`:             "shares: shares, agent: health.agent",
-		`machine: MACHINE_MICROVM warm: true`:     "machine types: machine, warm start: warm",
+		`machine: MACHINE_MICROVM`:                "machine types: machine",
 	} {
 		var got []string
 		var all hypervisor.Set
@@ -53,16 +53,6 @@ func TestHypervisorMustSupportSpec(t *testing.T) {
 	for _, source := range []string{image, nixos, flake} {
 		f.wantError(source+"hypervisor: HYPERVISOR_PROCESS", text.HypervisorWrong, "process", "QEMU, cloud-hypervisor or Firecracker")
 	}
-}
-
-func TestWarmStartExcludesPersistentState(t *testing.T) {
-	f := vmForm(t, ".warm", "warm: true %s")
-	f.wantValid(image, "image {"+kernel+rootDisk+"}")
-	f.wantError(nixos, text.WarmNeedsImage)
-	f.wantError(container, text.WarmWithDisk, "layer")
-	f.wantError(image+`volumes {volume: "a"}`, text.WarmWithVolumes)
-	f.wantError(image+`shares {tag: "a" source: "/a"}`, text.WarmWithShares)
-	f.wantError(image+`devices {kind: "a"}`, text.WarmWithDevices)
 }
 
 func TestMicrovmHasLimitedSlots(t *testing.T) {

@@ -64,8 +64,6 @@ func checkSecrets(s *logv1.VMSpec) *logv1.Error {
 		return invalidField(field, text.TooMany, n, maxSecrets)
 	case s.GetProcess() != nil:
 		return invalidField(field, text.SecretsNeedAgent)
-	case s.GetWarm():
-		return invalidField(field, text.WarmWithSecrets)
 	}
 	hasFiles := false
 	for i, m := range s.Secrets {

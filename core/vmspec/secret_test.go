@@ -18,7 +18,6 @@ func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
 		{nixos + key + `secrets {secret: "key" path: "a/b"}`, "", nil},
 		{image + key, "", nil},
 		{`process {argv: "/bin/true"}` + key, "spec.secrets", text.SecretsNeedAgent},
-		{image + key + `warm: true`, "spec.secrets", text.WarmWithSecrets},
 		{container + key + `volumes {volume: "v" mount_point: "/run/secrets/db"}`, "spec.secrets", text.SecretHidesMount},
 		{container + `secrets {secret: "a/b"}`, "spec.secrets[0].secret", text.NameInvalid},
 		{container + key + key, "spec.secrets[1].path", text.SecretPathTaken},

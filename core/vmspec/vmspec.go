@@ -58,7 +58,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 		spec = withPlaceholderImage(spec)
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
-		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkWarm,
+		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles,
 		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth, checkService,
 	} {
 		if err := check(spec); err != nil {
@@ -129,6 +129,7 @@ func checkEnums(s *logv1.VMSpec) *logv1.Error {
 		{"spec.hypervisor", int32(s.GetHypervisor()), logv1.Hypervisor_name},
 		{"spec.restart", int32(s.GetRestart()), logv1.RestartPolicy_name},
 		{"spec.machine", int32(s.GetMachine()), logv1.Machine_name},
+		{"spec.template", int32(s.GetTemplate()), logv1.TemplateUse_name},
 		{"spec.on_host_loss", int32(s.GetOnHostLoss()), logv1.OnHostLoss_name},
 	} {
 		if _, ok := e.names[e.number]; !ok {

@@ -284,7 +284,8 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	defer cancel()
 
 	last := &blixardv1.VM{Name: req.Name, Uid: req.Uid}
-	for ; err == nil; view, err = s.awaitChange(waiting, view) {
+	// Most waits are short, so the pause grows with the wait.
+	for begin := time.Now(); err == nil; view, err = s.awaitChange(waiting, view, min(time.Since(begin)/16, watchPause)) {
 		vm := view.VM(req.Name)
 		if vm == nil || req.Uid != "" && req.Uid != vm.Uid {
 			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED ||
@@ -309,12 +310,12 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 		fmt.Sprintf("the VM %s did not reach the condition within %s: %s, %s", req.Name, timeout, last.Status.Phase, last.Status.Message), "wait again")
 }
 
-// awaitChange returns the local state once it has changed.
-func (s vmService) awaitChange(ctx context.Context, from *cluster.State) (*cluster.State, error) {
+// awaitChange returns the local state once it has changed, but not before a pause.
+func (s vmService) awaitChange(ctx context.Context, from *cluster.State, pause time.Duration) (*cluster.State, error) {
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-time.After(watchPause):
+	case <-time.After(pause):
 	}
 	for {
 		view, err := s.store.Await(ctx, from.Revision())

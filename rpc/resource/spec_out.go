@@ -16,7 +16,8 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		return nil
 	}
 	out := &blixardv1.VMSpec{
-		Hypervisor: blixardv1.Hypervisor(s.Hypervisor), Vcpus: s.Vcpus, MemoryBytes: s.MemoryMib * mib, Machine: blixardv1.Machine(s.Machine), Warm: s.Warm,
+		Hypervisor: blixardv1.Hypervisor(s.Hypervisor), Vcpus: s.Vcpus, MemoryBytes: s.MemoryMib * mib, Machine: blixardv1.Machine(s.Machine),
+		Template:   blixardv1.TemplateUse(s.Template),
 		Interfaces: Each(s.Networks, networkInterface), Volumes: convertMounts(s.Volumes), Shares: Each(s.Shares, convertShare),
 		Devices: Each(s.Devices, func(d *logv1.DeviceRequest) *blixardv1.DeviceRequest {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}

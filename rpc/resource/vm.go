@@ -51,7 +51,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
-			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: describe.Memory(vm),
+			st.GetSpecGeneration()), RestartPending: restartPending(vm), FromTemplate: st.GetFromTemplate(), MemoryMessage: describe.Memory(vm),
 		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: records.HasFinished(vm),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {

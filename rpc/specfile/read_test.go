@@ -156,7 +156,7 @@ func TestReadRejectsMistakes(t *testing.T) {
 		"lease: 5":                    `f:2: lease: "5" is not a duration`,
 		"lease: -5s":                  "is not a duration",
 		"lease: 9999999999h":          "is not a duration",
-		"warm: yes":                   `f:2: warm: "yes" is not a boolean; use true or false`,
+		"delete_after_end: yes":       `f:2: delete_after_end: "yes" is not a boolean; use true or false`,
 		"restart_policy: maybe":       `f:2: restart_policy: "maybe" is not a known value; use always, on-failure or never`,
 		"restart_policy: unspecified": "is not a known value",
 		"boot: [x]":                   "f:2: boot: a list is not allowed here",

@@ -93,7 +93,7 @@ func TestSchemaRejectsWhatReadRejects(t *testing.T) {
 	schema := compileSchema(t)
 	for _, fields := range []string{
 		"memory: 512", "memory: 5 apples", "memory_mib: 512", "vcpus: -1", "vcpus: 1.5", "lease: 5", "lease: -5s", "restart_policy: RESTART_POLICY_NEVER",
-		"image: {kernel: a}", "image: ''", "image: a, boot: {}", "health: {agent: {}, tcp: {}}", "warm: yes", "labels: {a: [b]}", "volumes: data", "boot: {x-a: 1}",
+		"image: {kernel: a}", "image: ''", "image: a, boot: {}", "health: {agent: {}, tcp: {}}", "delete_after_end: yes", "labels: {a: [b]}", "volumes: data", "boot: {x-a: 1}",
 	} {
 		file := []byte("{name: a, " + fields + "}")
 		if _, err := Read("f", file); err == nil || validate(schema, file) == nil {

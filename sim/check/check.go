@@ -48,7 +48,7 @@ var Names = []string{
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
 	"quorum", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread",
-	"starts", "states", "status", "texts", "undisturbed", "updates", "volumes", "votes", "warmstarts", "watch", "witness",
+	"starts", "states", "status", "templates", "texts", "undisturbed", "updates", "volumes", "votes", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -64,7 +64,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
 		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
-		&rootsChecker{}, &bootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
+		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{},
 	} {
 		c.subscribe(e)

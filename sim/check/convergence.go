@@ -311,7 +311,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if h := healthMismatch(vm, d.Guest); h != "" {
 			return h
 		}
-		if why := cmp.Or(warmMismatch(vm, d.Guest), bootMismatch(vm, d.Guest)); why != "" {
+		if why := cmp.Or(templateMismatch(vm, d.Guest), bootMismatch(vm, d.Guest)); why != "" {
 			return why
 		}
 		if d.Guest.SharesLost {

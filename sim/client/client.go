@@ -25,7 +25,7 @@ type client struct {
 	choice        *rand.Rand           // draws operations and their timing
 	snapshotRand  *rand.Rand           // of snapshots
 	migrationRand *rand.Rand           // of migrations
-	warmStartRand *rand.Rand           // of warm starts
+	templateRand  *rand.Rand           // of templates
 	backupRand    *rand.Rand           // of backups
 	source        rand.PCG             // reseeded for each operation, so that removing one doesn't change the others
 	rand          *rand.Rand           // draws from source

@@ -337,7 +337,7 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	if err := vmspec.ValidateVM(name, s); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
 	}
-	if s.GetProcess() == nil && !s.Warm && d.IntN(3) == 0 {
+	if s.GetProcess() == nil && d.IntN(3) == 0 {
 		s = d.addSecret(name, s)
 	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
@@ -381,7 +381,6 @@ func (d fieldDrawer) contendForPorts(s *logv1.VMSpec) {
 
 // drawContainerSpec makes s run a container image, given by reference or already resolved.
 func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
-	s.Warm = false // it writes a layer
 	c := &logv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeMib: 1024}
 	s.Source = &logv1.VMSpec_Container{Container: c}
 	if d.IntN(2) == 0 {
@@ -417,7 +416,6 @@ var keptFields = map[protoreflect.FullName]string{
 	"blixard.log.v1.VMSpec.on_host_loss": "it goes with the disks",
 	"blixard.log.v1.VMSpec.volumes":      "as on_host_loss",
 	"blixard.log.v1.VMSpec.shares":       "not every host has them",
-	"blixard.log.v1.VMSpec.warm":         "as shares",
 	"blixard.log.v1.VMSpec.networks":     "drawImage draws their kinds",
 	"blixard.log.v1.VMSpec.devices":      "as networks",
 }

@@ -22,7 +22,7 @@ func TestExplorersSetEveryField(t *testing.T) {
 	c, used := p.newClient(true), coverage.Fields{}
 	for _, f := range clientOps {
 		for i := range 16000 {
-			p.Workload.WarmStarts = float64(i % 2) // with Warm, explorers have no process VM
+			p.Workload.Templates = float64(i % 2) // with templates, explorers have no process VM
 			cmd := &logv1.Command{}
 			fieldDrawer{r, w, c, f.Name()}.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
 			used.AddMessage(cmd.ProtoReflect())

@@ -213,7 +213,7 @@ func (p *Pool) namedClient(index int, name string) *client {
 	c := &client{index: index, w: w, pool: p, workload: p.Workload}
 	c.choice, c.rand = w.Stream(name), rand.New(&c.source)
 	c.snapshotRand, c.migrationRand = w.Stream(name+" snapshots"), w.Stream(name+" moves")
-	c.warmStartRand, c.backupRand = w.Stream(name+" warm starts"), w.Stream(name+" backups")
+	c.templateRand, c.backupRand = w.Stream(name+" templates"), w.Stream(name+" backups")
 	c.clockError = chance.Uniform(c.choice, -12*time.Hour, 12*time.Hour)
 	return c
 }

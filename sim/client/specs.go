@@ -134,7 +134,7 @@ func DrawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Workload
 	s.Labels["revision"] = fmt.Sprint(mark) // no two specs are equal
 	drawVolumes(s, mark, mix.Volumes)
 	drawShares(s, mark, mix.Shares)
-	drawWarm(s, name, mark, mix)
+	drawProgram(s, name, mark, mix)
 	drawDisks(s, mark)
 	drawRouted(s, name, mark)
 	drawService(s, name, mark)
@@ -200,19 +200,29 @@ func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
 	s.Shares = []*logv1.Share{{Tag: "data", Source: []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}[lot%4], ReadOnly: lot>>2&1 == 0}}
 }
 
-// startsWarm reports whether the VM with this name may use warm starts.
-func startsWarm(name string, mx *Workload) bool {
-	return mx.WarmStarts > 0 && mx.Files > 0 && (name[len(name)-1]-'0')%4 == 3
+// usesTemplates reports whether the VM with this name may use templates.
+func usesTemplates(name string, mx *Workload) bool {
+	return mx.Templates > 0 && mx.Files > 0 && (name[len(name)-1]-'0')%4 == 3
 }
 
-// drawWarm turns eligible VMs into image VMs, most with warm starts. The choice derives from mark.
-func drawWarm(s *logv1.VMSpec, name string, mark uint64, mx *Workload) {
-	if !startsWarm(name, mx) {
+// drawProgram turns eligible VMs into VMs with a program, most with templates. The choice derives from mark.
+func drawProgram(s *logv1.VMSpec, name string, mark uint64, mx *Workload) {
+	if !usesTemplates(name, mx) {
 		return
 	}
-	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: File(FileName(0))}}
+	s.Source = &logv1.VMSpec_Image{Image: ProgramImage()}
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	s.Warm = float64(chance.Scramble(mark^0xa5a5)>>11)/(1<<53) < mx.WarmStarts
+	if float64(chance.Scramble(mark^0xa5a5)>>11)/(1<<53) >= mx.Templates {
+		s.Template = logv1.TemplateUse_TEMPLATE_USE_OFF
+	}
+}
+
+// ProgramImage returns an image whose agent starts a program.
+func ProgramImage() *logv1.Image {
+	return &logv1.Image{
+		Kernel: File(FileName(0)), Initrd: File(FileName(0)), Program: &logv1.Program{Argv: []string{"serve"}},
+		Disks: []*logv1.Disk{{Name: "root", Source: File(FileName(0)), ReadOnly: true}, {Name: "layer", SizeMib: 64}},
+	}
 }
 
 // drawRouted puts most VMs that can have interfaces on the default network, some with an alias and published
@@ -252,7 +262,7 @@ const LabelLossUnset = "loss-left-open"
 // The choices derive from mark.
 func drawDisks(s *logv1.VMSpec, mark uint64) {
 	i := s.GetImage()
-	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || s.Warm {
+	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || i.Program != nil {
 		return
 	}
 	if mark>>24%3 == 0 {

@@ -48,8 +48,8 @@ type Workload struct {
 
 	// Shares is the probability that an image VM has a share. If it is set, not every host supports shares.
 	Shares float64
-	// WarmStarts is the probability that an eligible VM uses warm starts.
-	WarmStarts float64
+	// Templates is the probability that an eligible VM uses templates.
+	Templates float64
 	// Volumes gives most image VMs a writable volume.
 	Volumes bool
 	// LargeSpecs gives some nixos VMs a large inline module.
@@ -96,7 +96,7 @@ func (c *client) useVMs() {
 		}
 		op.Verb = c.pool.known.nextStepFor(op.Verb, name)
 	}
-	if startsWarm(name, m) && chance.Occurs(c.warmStartRand, 0.6) {
+	if usesTemplates(name, m) && chance.Occurs(c.templateRand, 0.6) {
 		op.Verb = c.pool.known.nextStepFor(Restart, name)
 	}
 	if m.Files > 0 && chance.Occurs(c.migrationRand, m.Migrations) {

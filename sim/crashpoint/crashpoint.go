@@ -40,7 +40,7 @@ var (
 	Volume        = daemonPoint("Keep")    // a volume is made, grown or removed
 	SnapshotSaved = daemonPoint("Saved")   // a snapshot is committed to disk
 	Uploaded      = daemonPoint("Brought") // an uploaded snapshot is committed to disk
-	BootSaved     = daemonPoint("Booted")  // a boot is saved
+	TemplateSaved = daemonPoint("Booted")  // a template is saved
 	SnapshotAdded = daemonPoint("Added")   // the server marks an uploaded snapshot as ready
 
 	// The points of adapter actions and of shim outputs.
@@ -96,7 +96,7 @@ func init() {
 	}
 	add(SnapshotSaved)
 	Rare[SnapshotSaved.Before], Rare[SnapshotSaved.After] = true, true
-	for _, p := range []Point{Uploaded, SnapshotAdded, BootSaved} {
+	for _, p := range []Point{Uploaded, SnapshotAdded, TemplateSaved} {
 		add(p)
 		Rare[p.Before], Rare[p.After] = true, true
 	}

@@ -199,8 +199,7 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 			return s.exists, s
 		}
 		// Another client has added a disk.
-		if (op.Verb == client.Update || op.Verb == client.Rollback) &&
-			(op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) {
+		if (op.Verb == client.Update || op.Verb == client.Rollback) && op.Error.Reason == "DiskChanged" {
 			return s.exists, s
 		}
 		// The checker effects tests that the VM has copies.

@@ -254,19 +254,19 @@ func losesShares(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// A daemon crashes during a warm start. The VM must start again, although its restart policy is
+// A daemon crashes during a start from a template. The VM must start again, although its restart policy is
 // never.
-func crashInWarmStart(s *sim.Story) {
+func crashInTemplateStart(s *sim.Story) {
 	s.UploadImage()
-	s.MustDo(client.Create, "a", sim.WarmVM())
+	s.MustDo(client.Create, "a", sim.TemplateVM())
 	_, host := s.AwaitRunning("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
-	s.ArmFailpointFor(host, "WarmCrash", 2*time.Second)
+	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
+	s.ArmFailpointFor(host, "TemplateCrash", 2*time.Second)
 	s.MustDo(client.Restart, "a", nil)
-	s.Until("the daemon has died of it", time.Minute, func() bool { return !s.HasSavedBoot(host, "a") })
+	s.Until("the daemon has died of it", time.Minute, func() bool { return host.Daemon == nil })
 	s.Wait(40 * time.Second)
 	if uid, _ := s.Running("a"); uid == "" {
-		s.Fail(resumed, "a does not run on %s, whose daemon has died in its warm start", host.Name)
+		s.Fail(resumed, "a does not run on %s, whose daemon has died in its start from a template", host.Name)
 	}
 }
 
@@ -300,12 +300,12 @@ func uploadNameReused(s *sim.Story) {
 	s.CheckEnd()
 }
 
-// A daemon crashes just after a warm start. The next daemon must send the guest its identity.
-func crashAfterWarmStart(s *sim.Story) {
+// A daemon crashes just after a start from a template. The next daemon must send the guest its identity.
+func crashAfterTemplateStart(s *sim.Story) {
 	s.UploadImage()
-	s.MustDo(client.Create, "a", sim.WarmVM())
+	s.MustDo(client.Create, "a", sim.TemplateVM())
 	_, host := s.AwaitRunning("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
+	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
 	s.MustDo(client.Restart, "a", nil)
 	s.Until("it has gone on from that", time.Minute, func() bool { return s.NeedsIdentity("a") })
 	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})

@@ -80,26 +80,30 @@ var vmBugs = []Mutant{
 		Name: "ShareLossUnseen", What: "a guest lives on whose folders nothing serves any more",
 		Caught: []string{served}, Story: losesShares,
 	},
-	// Warm starts.
+	// Templates.
 	{
-		Name: "BootOfAnotherSpec", What: "a guest continues from a boot that was saved with another spec",
-		Caught: []string{ownBoot}, Harder: sim.WarmStarts,
+		Name: "TemplateOffIgnored", What: "a VM starts from a template although its spec forbids that",
+		Caught: []string{ownTemplate}, Harder: sim.Templates,
 	},
 	{
-		Name: "InterruptedIsFault", What: "a VM whose warm start its daemon's end has interrupted counts as failed",
-		Caught: []string{resumed}, Story: crashInWarmStart,
+		Name: "TemplateOfAnotherMachine", What: "the name of a template lacks the command line of its machine",
+		Caught: []string{ownTemplate}, Harder: sim.Templates,
+	},
+	{
+		Name: "InterruptedIsFault", What: "a VM whose start from a template its daemon's end has interrupted counts as failed",
+		Caught: []string{resumed}, Story: crashInTemplateStart,
 	},
 	{
 		Name: "RebootIsFailure", What: "a guest's reboot counts as a failure of its VM",
 		Caught: []string{atRest}, Story: rebootsOnce, Config: sim.Config{Patience: storyPatience},
 	},
 	{
-		Name: "WarmIdentityNotSent", What: "a guest keeps its old identity when the daemon ends during a warm start",
-		Caught: []string{atRest}, Story: crashAfterWarmStart, Config: sim.Config{Patience: storyPatience},
+		Name: "IdentityNotSent", What: "a guest keeps its old identity when the daemon ends during a start from a template",
+		Caught: []string{atRest}, Story: crashAfterTemplateStart, Config: sim.Config{Patience: storyPatience},
 	},
 	{
-		Name: "BootsUnbounded", What: "a host keeps every boot that it has saved",
-		Caught: []string{fewBoots}, Harder: sim.WarmStarts,
+		Name: "TemplatesUnbounded", What: "a host keeps every template",
+		Caught: []string{fewTemplates}, Harder: sim.Templates,
 	},
 	// Volumes.
 	{

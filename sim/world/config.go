@@ -49,8 +49,8 @@ type Hardware struct {
 	Uncontained bool
 	// SharedPorts makes pairs of nodes share their host ports, as with 'blixard up'.
 	SharedPorts bool
-	// Boots, if set, overrides how many saved boots a host keeps.
-	SavedBoots int
+	// TemplateLimit, if set, overrides how many templates a host keeps.
+	TemplateLimit int
 }
 
 // Rates has the latency of the network, and the probability of each failpoint.
@@ -68,7 +68,7 @@ type Rates struct {
 	StreamSlow, StreamBreaks, StreamEnds       float64
 	EndFails                                   float64 // a Kill or Remove fails or is slow
 	ShareFails                                 float64 // virtiofsd fails
-	WarmFails                                  float64 // a warm start fails
+	TemplateFails                              float64 // a start from a template fails
 
 	// Builds and files.
 	BuildFails, BuildSlow            float64

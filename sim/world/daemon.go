@@ -36,7 +36,6 @@ type Daemon struct {
 	Importing      map[string]bool          // by uid: volumes that are being uploaded
 	Uploads        []*upload                // of its clients
 	snapshotSaves  map[string]*snapshotSave // the Snapshots under way, by the VM's uid
-	bootSaves      map[string]*bootSave     // the boots that are being saved, by the VM's uid
 	keepList       *vmm.KeepList            // the newest list of snapshots to keep
 	image          *logv1.SnapshotImage     // for the answer to a Snapshot
 	network        *logv1.HostNetwork       // the last report
@@ -68,7 +67,7 @@ func (m *Machine) StartDaemon() {
 	}
 	d := &Daemon{
 		Machine: m, PID: m.nextPID(), actions: map[string]*actionQueue{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*openRequest{},
-		conns: map[uint64]*shimRequest{}, snapshotSaves: map[string]*snapshotSave{}, bootSaves: map[string]*bootSave{},
+		conns: map[uint64]*shimRequest{}, snapshotSaves: map[string]*snapshotSave{},
 		seenVolumes: map[string]bool{}, Importing: map[string]bool{},
 	}
 	cfg := core.Config{

@@ -183,7 +183,7 @@ type (
 	ExitRecorded struct{ Dir *Dir }
 	// RootsChanged has a machine whose guests or Nix store have changed.
 	RootsChanged struct{ Machine *Machine }
-	// GuestStarted has a guest that begins to run: after its fork, its saved boot or a takeover.
+	// GuestStarted has a guest that begins to run: after its fork, its template or a takeover.
 	GuestStarted struct{ Guest *Guest }
 	// GuestResumed has a guest that runs again after a failed migration.
 	GuestResumed struct{ Guest *Guest }
@@ -194,17 +194,14 @@ type (
 	}
 	// GuestTakenOver follows GuestStarted on the target of a migration.
 	GuestTakenOver struct{ Guest *Guest }
-	// BootSaved has the VM whose boot a machine has saved.
-	BootSaved struct {
-		Machine *Machine
-		UID     string
-	}
+	// TemplateSaved has a machine that has created a template.
+	TemplateSaved struct{ Machine *Machine }
 	// BootReported follows each change of Guest.Boot.
 	BootReported struct{ Guest *Guest }
-	// WarmStarted follows GuestStarted for a guest that has resumed from a saved boot.
-	WarmStarted struct {
-		Guest *Guest
-		Boot  *SavedBoot
+	// TemplateLoaded follows GuestStarted for a guest that has started from a template.
+	TemplateLoaded struct {
+		Guest    *Guest
+		Template *Template
 	}
 )
 
@@ -310,8 +307,8 @@ func (GuestResumed) isEvent()       {}
 func (GuestHandedOver) isEvent()    {}
 func (GuestTakenOver) isEvent()     {}
 func (BootReported) isEvent()       {}
-func (BootSaved) isEvent()          {}
-func (WarmStarted) isEvent()        {}
+func (TemplateSaved) isEvent()      {}
+func (TemplateLoaded) isEvent()     {}
 func (DisksWritten) isEvent()       {}
 func (DisksVanishing) isEvent()     {}
 func (DiskDeleting) isEvent()       {}

@@ -44,7 +44,7 @@ var FailpointNames = slices.Concat([]string{
 	"BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost",
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
 	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",
-	"Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
+	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 }, blocks.Failpoints, crashpoint.Names)
 

@@ -56,8 +56,6 @@ func (d *Daemon) finishProbe(p probe) {
 	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
 	dir, ok := m.Dirs.Get(p.action.Instance.UID)
 	switch {
-	case ok && dir.Guest != nil && (d.bootSaves[dir.UID] != nil || dir.Guest.bootSaveEnd > p.at):
-		done.Err, done.Unknown = "no answer in time", true
 	case late > 0:
 		done.Err, done.Unknown = "no answer in time", late <= int64(time.Second)*5/4 // on the fastest clock
 	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused:

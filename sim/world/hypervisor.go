@@ -253,7 +253,6 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 		default:
 			m.disposeDisks(dir, a.Disposal)
 			m.Dirs.Delete(o.uid)
-			delete(m.SavedBoots, o.uid)
 			m.Nix.SetRoots(o.uid)
 			w.TraceText(m, "files of VM "+o.uid+" are removed")
 			d.finishAction(o.uid, a.ID, m.maybeLoseReply())
@@ -307,7 +306,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().GetStopGraceMs(), false, a.Restarts
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
-	dir.mounts, dir.startFailure, dir.lastBoot, dir.WarmStart = a.Assignment.GetVolumes(), nil, nil, WarmStart{}
+	dir.mounts, dir.startFailure, dir.lastBoot, dir.TemplateStart = a.Assignment.GetVolumes(), nil, nil, TemplateStart{}
 	dir.recordBootMemory(a)
 	dir.SpecGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
 	dir.start = &shim.Start{
@@ -321,7 +320,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, err)
 		return
 	}
-	d.planWarmStart(dir, a)
+	d.planTemplateStart(dir, a)
 	m.spawnShim(dir, d.PID, a.ID)
 	m.NotifyChange(dir)
 }

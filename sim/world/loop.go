@@ -195,7 +195,6 @@ func (w *World) dispatchEvent(e queued) {
 			return
 		}
 		e.ref.(*Guest).Ready, e.ref.(*Guest).ReadyAt = true, m.BootTime()
-		e.ref.(*Guest).scheduleBootSave()
 		e.ref.(*Guest).FinishBootLater()
 		m.NotifyChange(e.ref.(*Guest).Dir)
 	case evLoaded:

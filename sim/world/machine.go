@@ -55,7 +55,7 @@ type Machine struct {
 	Guests []*Guest              // the process table that checkers check
 	Pages  map[string]*shim.Page // by path; in memory
 
-	SavedBoots map[string]*SavedBoot // by uid; lost at a reboot
+	Templates map[string]*Template // by name
 
 	softwareOf int // the index of the machine whose software was cloned, or 0
 
@@ -96,7 +96,7 @@ func newVMFiles() vmFiles {
 func (w *World) newMachine(index int, server, host bool) *Machine {
 	m := &Machine{
 		Index: index, Name: fmt.Sprintf("n%d", index), Server: server, Host: host, w: w,
-		vmFiles: newVMFiles(), Pages: map[string]*shim.Page{}, SavedBoots: map[string]*SavedBoot{}, Level: cluster.Level,
+		vmFiles: newVMFiles(), Pages: map[string]*shim.Page{}, Templates: map[string]*Template{}, Level: cluster.Level,
 	}
 	m.Rand = w.Stream(m.Name + "/process")
 	m.entropy = w.Stream(m.Name + "/entropy")
@@ -165,7 +165,6 @@ func (m *Machine) PowerOff() {
 		v.Data = v.durable
 	}
 	clear(m.Pages)
-	clear(m.SavedBoots)
 	m.On, m.ShuttingDown, m.AsleepUntil, m.Table = false, false, 0, nil
 	m.followCopies()
 	m.Floating.Leave()
@@ -266,7 +265,7 @@ func (m *Machine) WipeDisk() {
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.vmFiles = newVMFiles()
 	m.followCopies()
-	clear(m.SavedBoots)
+	clear(m.Templates)
 	m.IsMember, m.ID, m.Table = false, 0, nil
 	m.Floating.Leave()
 }

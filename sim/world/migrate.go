@@ -46,8 +46,8 @@ type Transfer struct {
 const pieces, diskPieces = 5, 2
 
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
-// saved boot.
-func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsBoot }
+// template.
+func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
 
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {

@@ -62,7 +62,7 @@ func (d *Daemon) sendInventory() {
 	in.Network = d.network
 	d.Machine.Dirs.Scan(func(_ string, dir *Dir) bool {
 		dir.adoptVM()
-		d.adoptWarmStart(dir)
+		d.adoptTemplateStart(dir)
 		if !mutant.On("BlindInventory") || !dir.HasProcess() {
 			in.Reports = append(in.Reports, d.Machine.buildReport(dir))
 		}
@@ -121,7 +121,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		}
 		r.Paused = r.Ready && dir.Guest.Paused
 		r.DiskFull = r.Paused && dir.Guest.DiskFull
-		r.Warm = r.Ready && dir.Guest.WarmStarted
+		r.FromTemplate = r.Ready && dir.Guest.FromTemplate
 		if dir.Balloon {
 			r.BootMiB, r.MemoryMiB = dir.bootMiB, dir.memoryMiB
 		}
@@ -137,7 +137,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	case dir.startFailure != nil:
 		r.Exit = dir.startFailure
 	case dir.Exit == nil && dir.Reason == ReasonInterrupted:
-		r.Exit = &vmm.Exit{Code: 1, Reason: ReasonInterrupted, Message: "the daemon ended while it was started from its saved boot"}
+		r.Exit = &vmm.Exit{Code: 1, Reason: ReasonInterrupted, Message: "the daemon ended while it was started from its template"}
 	case dir.Exit != nil:
 		r.Exit = ExitReport(*dir.Exit)
 		if dir.Reason != "" {

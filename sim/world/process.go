@@ -61,18 +61,18 @@ type Dir struct {
 	Balloon   bool
 	memoryMiB uint64
 
-	Shim        *Shim
-	Guest       *Guest
-	zombie      *Guest              // dead, and not yet gone from the process table
-	forks       bool                // a process VM, which may fork
-	AskedToStop shim.Instance       // the instance that was asked to shut down
-	Policy      logv1.RestartPolicy // of the spec that it was ordered to start with
-	Unhealthy   bool                // the newest guest was made unhealthy
-	Ran         bool                // a guest has run here
-	bootID      string              // of the machine, when it was started last; empty once its end was noticed
-	WarmStart   WarmStart
-	shares      []*logv1.Share // host directories of the newest start
-	Reason      string         // why the newest guest exited, if the host can detect it
+	Shim          *Shim
+	Guest         *Guest
+	zombie        *Guest              // dead, and not yet gone from the process table
+	forks         bool                // a process VM, which may fork
+	AskedToStop   shim.Instance       // the instance that was asked to shut down
+	Policy        logv1.RestartPolicy // of the spec that it was ordered to start with
+	Unhealthy     bool                // the newest guest was made unhealthy
+	Ran           bool                // a guest has run here
+	bootID        string              // of the machine, when it was started last; empty once its end was noticed
+	TemplateStart TemplateStart
+	shares        []*logv1.Share // host directories of the newest start
+	Reason        string         // why the newest guest exited, if the host can detect it
 }
 
 // dirDisks has the disks of a VM, and the state of their restore from a snapshot.
@@ -148,14 +148,13 @@ type Guest struct {
 	guestBoot
 	ReadyAt        int64 // when it was up, by the clock of its machine
 	pausedAt       int64
-	bootSaveEnd    int64  // when the unreported pause for saving its boot ended
 	Frozen         bool   // has loaded a snapshot's memory, but not resumed yet
 	snapshotMemory uint64 // that memory
 
 	BootMiB, MemoryMiB uint64 // memory at boot, and after ballooning
 	Greedy             bool   // ignores its balloon
 
-	awaitsBoot, WarmStarted, NeedsIdentity bool // waits for its saved boot; has resumed from it; has not received its identity since
+	awaitsTemplate, FromTemplate, NeedsIdentity bool // waits for its template; has resumed from it; has not received its identity since
 
 	SharesLost bool // its virtiofsd has exited
 	Shares     []*logv1.Share
@@ -247,7 +246,7 @@ func (s *Shim) executeOutput(out shim.Output) {
 	case shim.Publish:
 		st := s.Logic.State()
 		d.state = &st
-		if d.Guest == nil || !d.Guest.awaitsBoot {
+		if d.Guest == nil || !d.Guest.awaitsTemplate {
 			s.reportStart("")
 		}
 		m.NotifyChange(d)
@@ -257,9 +256,8 @@ func (s *Shim) executeOutput(out shim.Output) {
 		s.queueInput(shim.Input{Kind: shim.Swept, Status: s.Logic.Status})
 	case shim.Record:
 		d.EndedAt = m.BootTime()
-		if d.Exit = out.Exit; d.WarmStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
+		if d.Exit = out.Exit; d.TemplateStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
 			d.Reason = ReasonInterrupted // its guest has not run
-			delete(m.SavedBoots, d.UID)
 		}
 		Emit(w, ExitRecorded{d})
 	case shim.Reply:
@@ -359,7 +357,7 @@ func (s *Shim) forkGuest() {
 	s.Dir.Guest, s.Dir.Unhealthy, s.Dir.Ran = g, false, true
 	m.Guests = append(m.Guests, g)
 	g.expectBootReport()
-	if s.Dir.WarmStart.loading != nil {
+	if s.Dir.TemplateStart.loading != nil {
 		g.startBootLoad()
 		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})
 		return

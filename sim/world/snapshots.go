@@ -54,7 +54,7 @@ func (g *Guest) CurrentData() uint64 {
 
 // flushDisks writes the data of an exiting guest to its disks and volumes.
 func (g *Guest) flushDisks() {
-	if g.Frozen || g.Incoming != 0 || g.awaitsBoot {
+	if g.Frozen || g.Incoming != 0 || g.awaitsTemplate {
 		return
 	}
 	g.Dir.writeDisks(g.CurrentData())
@@ -100,13 +100,10 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 	w.push(queued{at: w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 5*time.Second), kind: evSaved, m: m, owner: d.PID, ref: s})
 }
 
-// cancelSaves aborts a VM's running snapshot or boot save, which a later action has made useless.
+// cancelSaves aborts a VM's running snapshot, which a later action has made useless.
 func (d *Daemon) cancelSaves(uid string) {
 	if s := d.snapshotSaves[uid]; s != nil {
 		d.finishSnapshot(s, errCanceled)
-	}
-	if f := d.bootSaves[uid]; f != nil {
-		d.finishBootSave(f, errCanceled)
 	}
 }
 
@@ -273,7 +270,7 @@ func (g *Guest) startLoad() {
 }
 
 func (g *Guest) finishLoad() {
-	if g.awaitsBoot {
+	if g.awaitsTemplate {
 		g.finishBootLoad()
 		return
 	}

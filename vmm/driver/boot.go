@@ -49,6 +49,8 @@ type Command struct {
 	PIDNamespace bool
 	User         *shim.User
 	Steps        *shim.Steps
+	// Inherit is the memory of a template.
+	Inherit shim.File
 	// KernelArgs are set if the driver has moved them from Argv to a file.
 	KernelArgs string
 	// ConfigFiles are the files that the driver has written for the hypervisor to read.

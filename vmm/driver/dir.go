@@ -45,6 +45,8 @@ func NetworkSocket(index int) string { return fmt.Sprintf("net%d", index) }
 const (
 	// InputPipe replaces ConsoleSocket for a hypervisor that reads the console from its standard input.
 	InputPipe = "input"
+	// IdentityFile has the container.Identity of a guest from a template, until the guest has confirmed it.
+	IdentityFile = "identity"
 	// ExitLog has the data of container.ExitPort.
 	ExitLog = "exit"
 )

@@ -28,7 +28,7 @@ const (
 	OOMKilled       = "Starved"     // the instance exceeded its memory limit
 	MigrationFailed = "NotArrived"  // an incoming migration failed
 	ShareLost       = "ShareLost"   // virtiofsd exited
-	Interrupted     = "Interrupted" // the daemon exited while loading the saved boot
+	Interrupted     = "Interrupted" // the daemon exited while loading a template
 
 	HostRestarted = "HostRestarted" // the host lost power, or was restarted
 )

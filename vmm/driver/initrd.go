@@ -48,6 +48,19 @@ func AddProgram(a *logv1.Assignment, b *Boot) error {
 	return to.Commit()
 }
 
+// Identity returns the values that a guest from a template gets in place of its kernel arguments and its initrd.
+func (b Boot) Identity() container.Identity {
+	id := container.Identity{Config: programOf(b.Assignment)}
+	id.Config.Token, id.Config.AwaitClient = b.Token, b.AwaitClient
+	for _, d := range b.Disks {
+		id.Disks = append(id.Disks, container.Disk{Name: d.Name, ReadOnly: d.ReadOnly})
+	}
+	for _, n := range b.NICs {
+		id.Nets = append(id.Nets, n.GuestConfig)
+	}
+	return id
+}
+
 // programOf returns the configuration of the program that the guest's agent starts.
 func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()

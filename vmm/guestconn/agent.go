@@ -3,6 +3,7 @@ package guestconn
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"time"
 
@@ -59,15 +60,20 @@ func (a *Agents) acquireConn(ctx context.Context, run string) (*agentConn, error
 		if err != nil {
 			return nil, err
 		}
-		c = &agentConn{Client: agent.NewClient(port)}
-		c.idle = time.AfterFunc(agentIdle, func() { a.closeIdle(run, c) })
-		if a.conns == nil {
-			a.conns = map[string]*agentConn{}
-		}
-		a.conns[run] = c
+		c = a.addConn(run, port)
 	}
 	c.users++
 	return c, nil
+}
+
+func (a *Agents) addConn(run string, port io.ReadWriteCloser) *agentConn {
+	c := &agentConn{Client: agent.NewClient(port)}
+	c.idle = time.AfterFunc(agentIdle, func() { a.closeIdle(run, c) })
+	if a.conns == nil {
+		a.conns = map[string]*agentConn{}
+	}
+	a.conns[run] = c
+	return c
 }
 
 func (a *Agents) closeIdle(run string, c *agentConn) {

@@ -20,7 +20,7 @@ const (
 	devices     = logv1.Capability_CAPABILITY_DEVICES
 	qcow2       = logv1.Capability_CAPABILITY_QCOW2
 	machines    = logv1.Capability_CAPABILITY_MACHINE_TYPES
-	warm        = logv1.Capability_CAPABILITY_WARM_START
+	templates   = logv1.Capability_CAPABILITY_TEMPLATES
 	agent       = logv1.Capability_CAPABILITY_AGENT
 	copies      = logv1.Capability_CAPABILITY_COPIES
 	console     = logv1.Capability_CAPABILITY_CONSOLE
@@ -34,7 +34,7 @@ var Table = withCapabilitySets([]Kind{
 		Met: "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, warm: Yes,
+			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, templates: Yes,
 			agent: Yes, console: Yes, copies: Yes,
 		},
 		why: map[logv1.Capability]string{
@@ -46,7 +46,7 @@ var Table = withCapabilitySets([]Kind{
 		Met: "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, warm: NotYet,
+			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, templates: NotYet,
 			agent: Yes, console: Yes, copies: Yes,
 		},
 		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
@@ -65,7 +65,7 @@ var Table = withCapabilitySets([]Kind{
 		Met: "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes, copies: Yes,
+			volumes: Yes, networks: Yes, balloon: Yes, templates: NotYet, agent: Yes, console: Yes, copies: Yes,
 		},
 		since: map[logv1.Capability]string{snapshot: "1.16"}, // with earlier versions, a restored guest may hang
 		why: map[logv1.Capability]string{
@@ -87,14 +87,14 @@ var Table = withCapabilitySets([]Kind{
 			program: Yes, emulation: Yes, powerButton: Yes, pause: Yes,
 		},
 		why: map[logv1.Capability]string{
-			balloon:  "runs a program, which has no balloon",
-			machines: "runs a program, which has no machine type",
-			warm:     "runs a program, which doesn't boot",
-			copies:   "runs a program, which has no disks",
-			agent:    "runs a program, which has no agent",
-			console:  "runs a program, which has no console",
-			image:    "runs a program, and can't boot an image",
-			nixos:    "runs a program, and can't boot what Nix builds",
+			balloon:   "runs a program, which has no balloon",
+			machines:  "runs a program, which has no machine type",
+			templates: "runs a program, which doesn't boot",
+			copies:    "runs a program, which has no disks",
+			agent:     "runs a program, which has no agent",
+			console:   "runs a program, which has no console",
+			image:     "runs a program, and can't boot an image",
+			nixos:     "runs a program, and can't boot what Nix builds",
 		},
 	},
 })

@@ -88,7 +88,7 @@ func (v *vm) adoptInstance() {
 	if v.recordLost = rec == nil; v.recordLost {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
-		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: startErr == nil && slices.Contains(start.Argv, "-incoming")}
+		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: startErr == nil && slices.Contains(start.Argv, "-incoming") && start.Inherit.Path == ""}
 	}
 	// The record is written before the start file. If they differ, the recorded attempt never started,
 	// and the run directory belongs to the previous attempt.

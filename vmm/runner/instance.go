@@ -54,7 +54,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, shim.Start{
 		Instance: a.Instance, Host: a.Host, Page: v.rec.Lease.Page,
 		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Console: c.Output, Logs: c.Logs,
-		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup,
+		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup, Inherit: c.Inherit,
 	})
 	if err == nil {
 		v.attachShim(s)
@@ -104,7 +104,7 @@ func (v *vm) ensureWatched() {
 // queue.
 func (v *vm) watchInstance() {
 	attempt := v.rec.Instance
-	v.sessionID++ // a failed warm start reuses its attempt number, so the number can't identify the session
+	v.sessionID++ // a failed start from a template reuses its attempt number, so the number can't identify the session
 	watched := v.sessionID
 	v.session = v.h.driverOf(v.rec).OpenSession(v.paths, func(s driver.State) {
 		v.q.push(func() {
@@ -122,16 +122,19 @@ func (v *vm) watchInstance() {
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.unwatch = cancel
 	v.bootWatcher = watchBoot(ctx, v)
+	exited, noteExit := context.WithCancel(ctx)
 	s := v.shim
+	v.exited = exited
 	v.h.workers.Go(func() {
+		defer noteExit()
 		if s != nil {
 			_, _ = s.Wait(ctx) // checkExit reads the exit, in the queue
 		}
-		for !shims.Dead(v.paths.Run) {
+		for pause := time.Millisecond; !shims.Dead(v.paths.Run); pause = min(2*pause, 200*time.Millisecond) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(200 * time.Millisecond):
+			case <-time.After(pause):
 			}
 		}
 		v.q.push(func() {
@@ -153,9 +156,8 @@ func (v *vm) onGuestState(s driver.State) {
 	switch {
 	case v.rec.Incoming:
 		v.onIncomingState(s)
-	case s == driver.Waiting && v.rec.Warming:
-		v.abortWarmStart()
-	case s == driver.Waiting:
+	case s == driver.Waiting, v.rec.Loading:
+	case s == driver.Paused && !v.ready && v.template != nil: // reported while the template was loaded
 	case v.rec.HandedOver != 0:
 	case s == driver.MigratedOut && v.rec.Offered != 0:
 		v.recordHandover(v.rec.Offered)
@@ -175,7 +177,6 @@ func (v *vm) onGuestState(s driver.State) {
 			}
 			v.resyncGuest()
 			deliverSecrets(v)
-			v.saveBootWhenUp()
 		}
 		v.sendReport()
 	}
@@ -254,7 +255,7 @@ func (v *vm) readExit() *vmm.Exit {
 		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "the guest has not arrived: " + e.Message}
 		}
-		if v.rec.Warming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
+		if v.rec.Loading && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = interruptedExit
 		}
 		return e

@@ -48,7 +48,11 @@ func (v *vm) prepareCgroup(a vmm.Action) (string, error) {
 	}
 	i := a.Instance
 	attempt := fmt.Sprintf("%d.%d.%d", i.Generation, i.Index, i.Attempt)
-	return v.h.cgroups.Prepare(v.uid, attempt, isolate.LimitsOf(a.Assignment, !v.h.hasKVM()))
+	limits := isolate.LimitsOf(a.Assignment, !v.h.hasKVM())
+	if v.rec.Template != "" && testMachine(v.h).SealsTemplates() { // the first VM that touches a page also pays for that page of the sealed copy
+		limits.MemoryBytes += a.Assignment.Spec.MemoryMib << 20
+	}
+	return v.h.cgroups.Prepare(v.uid, attempt, limits)
 }
 
 func (v *vm) removeCgroup() error {

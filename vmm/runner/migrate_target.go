@@ -38,7 +38,7 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	}
 	v.rec.markCreatedDisks(v.paths.State)
 	v.rec.Shape, v.rec.WritableDrives, v.rec.BootMiB = c.Shape, c.WritableDrives, c.BalloonMiB
-	if a.Verb != vmm.Receive && !a.Restore.GetMemory() && !v.rec.Warming {
+	if a.Verb != vmm.Receive && !a.Restore.GetMemory() {
 		v.rec.MemoryMiB = c.BalloonMiB
 	}
 	if err := v.rec.writeFile(v.paths.State); err != nil {

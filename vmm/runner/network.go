@@ -177,7 +177,7 @@ const tapTimeout = 30 * time.Second
 // awaitTaps waits until the router has brought up the taps, which it does after writing its rules.
 func (h *Host) awaitTaps(list []router.Attachment) error {
 	isDown := func(a router.Attachment) bool { return !links.IsUp(a.Tap) }
-	for end := time.Now().Add(tapTimeout); slices.ContainsFunc(list, isDown); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(tapTimeout); slices.ContainsFunc(list, isDown); time.Sleep(4 * time.Millisecond) {
 		if h.ctx.Err() != nil || time.Now().After(end) {
 			h.factsMu.Lock()
 			defer h.factsMu.Unlock()

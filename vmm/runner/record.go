@@ -88,9 +88,9 @@ type record struct {
 	Restored uint64 `json:"restored,omitempty"`
 	// ResyncName is the VM's name while the guest needs a resync, and otherwise empty: see resync.go.
 	ResyncName string `json:"resyncName,omitempty"`
-	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
-	Warm    bool `json:"warm,omitempty"`
-	Warming bool `json:"warming,omitempty"`
+	// Template is the name of the template that the guest has started from. For Loading, see template.go.
+	Template string `json:"template,omitempty"`
+	Loading  bool   `json:"loading,omitempty"`
 	startValues
 	// Shutdown is set if a shutdown of the host ends the instance.
 	Shutdown bool `json:"shutdown,omitempty"`

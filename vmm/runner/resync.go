@@ -50,9 +50,6 @@ func (v *vm) resyncGuest() {
 				return
 			case err != nil:
 				v.h.cfg.Log.Warn("failed to set the clock of a paused or restored guest, and to seed its random numbers", "vm", i, "err", err)
-				if v.rec.Warm {
-					v.forgetBoot() // the next warm start could not be resynced either
-				}
 			default:
 				v.h.cfg.Log.Info("set the clock of a paused or restored guest", "vm", i, "step", step)
 			}

@@ -33,6 +33,8 @@ type Start struct {
 	Console Log `json:"console,omitzero"`
 	// Logs are those that the program opens itself.
 	Logs []Log `json:"logs,omitempty"`
+	// Inherit is a file that the program gets for reading, as the descriptor InheritedFD.
+	Inherit File `json:"inherit,omitzero"`
 	// PIDNamespace makes the kernel kill all children of the program when the shim ends. The start
 	// fails if no namespace can be created.
 	PIDNamespace bool `json:"pidNamespace,omitempty"`
@@ -42,6 +44,16 @@ type Start struct {
 	Cgroup string `json:"cgroup,omitempty"`
 	// Steps are other programs that run before, beside or after Argv.
 	Steps *Steps `json:"steps,omitempty"`
+}
+
+// InheritedFD is the descriptor of Start.Inherit.
+const InheritedFD = 63
+
+// File is an open file of another process. The numbers identify it, because a path in /proc may be reused.
+type File struct {
+	Path   string `json:"path"`
+	Device uint64 `json:"device"`
+	Inode  uint64 `json:"inode"`
 }
 
 // Stdin is a source of input that does not end when a writer leaves.
@@ -178,7 +190,7 @@ func (s Start) Validate() error {
 		return bad("argv[0] must be an absolute path")
 	}
 	for _, f := range []struct{ name, path string }{
-		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup}, {"stdin", s.Stdin.Pipe},
+		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup}, {"stdin", s.Stdin.Pipe}, {"inherit", s.Inherit.Path},
 	} {
 		if f.path != "" && !goodPath(f.path) {
 			return bad(fmt.Sprintf("%s must be an absolute path of at most %d bytes", f.name, maxPath))

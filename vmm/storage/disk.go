@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -76,6 +77,11 @@ func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *log
 	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
 }
 
+// CreateLayer is CreateDisk for a writable layer. A new layer gets its file system here, which is faster than in a guest.
+func CreateLayer(ctx context.Context, state string, d *logv1.Disk) error {
+	return createDiskAt(ctx, nil, DiskPath(state, d.Name), d, container.FormatLayer)
+}
+
 // RenewDisk is CreateDisk for a read-only disk whose source can change. A copy of another source is replaced.
 func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) error {
 	const attribute = "user.blixard.source"
@@ -93,7 +99,7 @@ func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *logv
 	return nil
 }
 
-func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *logv1.Disk) (err error) {
+func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *logv1.Disk, fill ...func(disk io.WriterAt, size int64) error) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
 			err = fmt.Errorf("%w: disk %s: %w", ErrDiskFull, d.Name, err)
@@ -124,6 +130,11 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *lo
 	// QEMU's raw disks have whole sectors.
 	if err := f.Truncate((size + 511) &^ 511); err != nil {
 		return err
+	}
+	for _, write := range fill {
+		if err := write(f, size); err != nil {
+			return err
+		}
 	}
 	return f.Commit()
 }

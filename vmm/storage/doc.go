@@ -3,7 +3,6 @@
 //	STATE/vms/<uid>/disks/*.raw   a VM's own disks          [CreateDisk]
 //	STATE/volumes/<uid>/          volumes of the cluster    [Volumes]
 //	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
-//	STATE/boots/<boot>/<uid>/     memory of warm VMs        [Boots]
 //	STATE/left/<id>/              data that no VM uses      [Leftovers]
 //
 // Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a

@@ -45,8 +45,6 @@ type Manifest struct {
 	// KVM.
 	TSC   string      `json:"tsc,omitempty"`
 	Files []SavedFile `json:"files"`
-	// Key identifies a saved boot: see Boots.
-	Key string `json:"key,omitempty"`
 }
 
 // SavedFile is one file of a snapshot. Sum covers the non-zero blocks and their offsets.

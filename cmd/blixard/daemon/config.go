@@ -67,6 +67,8 @@ type Config struct {
 	// Cgroup is the parent of the VMs' cgroups: a cgroup2 directory without processes. The default is
 	// the cgroup that systemd has delegated, or the root. "none" disables cgroups.
 	Cgroup string `toml:"cgroup"`
+	// Templates is the directory of templates, which the daemons of one user may share; empty: in DataDir.
+	Templates string `toml:"templates"`
 	// GuestNice is added to the nice value of hypervisors: 0 to 19. Nil: defaultGuestNice.
 	GuestNice *int `toml:"guest_nice"`
 	// VMUsers selects the users that run the hypervisors of image VMs, if the daemon is root. The value
@@ -245,6 +247,9 @@ func (c *Config) Validate() error {
 	}
 	if c.Cgroup != "" && c.Cgroup != "none" && !filepath.IsAbs(c.Cgroup) {
 		return failure.Usagef("cgroup %q: want a directory below /sys/fs/cgroup, or none", c.Cgroup)
+	}
+	if c.Templates != "" && !filepath.IsAbs(c.Templates) {
+		return failure.Usagef("templates %q: want the absolute path of a directory", c.Templates)
 	}
 	if n := c.GuestNice; n != nil && (*n < 0 || *n > 19) {
 		return failure.Usagef("guest_nice %d: want 0 to 19", *n)

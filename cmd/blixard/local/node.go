@@ -102,7 +102,7 @@ func (n *Node) Command(flags ...string) *exec.Cmd {
 // daemonEnvironment omits NOTIFY_SOCKET and most BLIXARD_ variables, which are meant for this command
 // or another daemon.
 func daemonEnvironment(env []string) []string {
-	kept := []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "NIX"}
+	kept := []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "TEMPLATES=", "NIX"}
 	return slices.DeleteFunc(env, func(e string) bool {
 		name, isBlixard := strings.CutPrefix(e, "BLIXARD_")
 		return strings.HasPrefix(e, "NOTIFY_SOCKET=") || isBlixard && !slices.ContainsFunc(kept, func(k string) bool { return strings.HasPrefix(name, k) })

@@ -133,6 +133,59 @@ func (Machine) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
 }
 
+// TemplateUse defines whether a VM may start from a template: a booted kernel that the VMs of a host share.
+type TemplateUse int32
+
+const (
+	// Means TEMPLATE_USE_AUTO.
+	TemplateUse_TEMPLATE_USE_UNSPECIFIED TemplateUse = 0
+	// The VM starts from a template if its host has a suitable one.
+	TemplateUse_TEMPLATE_USE_AUTO TemplateUse = 1
+	// The VM always boots its kernel.
+	TemplateUse_TEMPLATE_USE_OFF TemplateUse = 2
+)
+
+// Enum value maps for TemplateUse.
+var (
+	TemplateUse_name = map[int32]string{
+		0: "TEMPLATE_USE_UNSPECIFIED",
+		1: "TEMPLATE_USE_AUTO",
+		2: "TEMPLATE_USE_OFF",
+	}
+	TemplateUse_value = map[string]int32{
+		"TEMPLATE_USE_UNSPECIFIED": 0,
+		"TEMPLATE_USE_AUTO":        1,
+		"TEMPLATE_USE_OFF":         2,
+	}
+)
+
+func (x TemplateUse) Enum() *TemplateUse {
+	p := new(TemplateUse)
+	*p = x
+	return p
+}
+
+func (x TemplateUse) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TemplateUse) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_spec_proto_enumTypes[2].Descriptor()
+}
+
+func (TemplateUse) Type() protoreflect.EnumType {
+	return &file_blixard_v1_spec_proto_enumTypes[2]
+}
+
+func (x TemplateUse) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TemplateUse.Descriptor instead.
+func (TemplateUse) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+}
+
 // RestartPolicy defines when a VM that has ended is restarted.
 type RestartPolicy int32
 
@@ -172,11 +225,11 @@ func (x RestartPolicy) String() string {
 }
 
 func (RestartPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[2].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[3].Descriptor()
 }
 
 func (RestartPolicy) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[2]
+	return &file_blixard_v1_spec_proto_enumTypes[3]
 }
 
 func (x RestartPolicy) Number() protoreflect.EnumNumber {
@@ -185,7 +238,7 @@ func (x RestartPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RestartPolicy.Descriptor instead.
 func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
 // OnHostLoss defines what happens to a VM when its host is lost.
@@ -226,11 +279,11 @@ func (x OnHostLoss) String() string {
 }
 
 func (OnHostLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[3].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[4].Descriptor()
 }
 
 func (OnHostLoss) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[3]
+	return &file_blixard_v1_spec_proto_enumTypes[4]
 }
 
 func (x OnHostLoss) Number() protoreflect.EnumNumber {
@@ -239,7 +292,7 @@ func (x OnHostLoss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnHostLoss.Descriptor instead.
 func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 // OnUpdate defines when a changed spec takes effect.
@@ -278,11 +331,11 @@ func (x OnUpdate) String() string {
 }
 
 func (OnUpdate) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[4].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
 }
 
 func (OnUpdate) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[4]
+	return &file_blixard_v1_spec_proto_enumTypes[5]
 }
 
 func (x OnUpdate) Number() protoreflect.EnumNumber {
@@ -291,7 +344,7 @@ func (x OnUpdate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnUpdate.Descriptor instead.
 func (OnUpdate) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 // Protocol is the protocol of a port.
@@ -329,11 +382,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[5].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[6].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[5]
+	return &file_blixard_v1_spec_proto_enumTypes[6]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -342,7 +395,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 // VMSpec describes a VM. A field that is not set has its default.
@@ -377,9 +430,8 @@ type VMSpec struct {
 	Devices []*DeviceRequest `protobuf:"bytes,11,rep,name=devices,proto3" json:"devices,omitempty"`
 	// The type of machine that QEMU emulates. Only with image or boot.
 	Machine Machine `protobuf:"varint,12,opt,name=machine,proto3,enum=blixard.v1.Machine" json:"machine,omitempty"`
-	// Save the state of the first boot, and start the VM from it later. Only with boot,
-	// without writable disks, volumes, shares and devices.
-	Warm bool `protobuf:"varint,13,opt,name=warm,proto3" json:"warm,omitempty"`
+	// Whether the VM may start from a template. Only container images under QEMU have templates.
+	Template TemplateUse `protobuf:"varint,13,opt,name=template,proto3,enum=blixard.v1.TemplateUse" json:"template,omitempty"`
 	// When Blixard starts the VM again after its end.
 	RestartPolicy RestartPolicy `protobuf:"varint,14,opt,name=restart_policy,json=restartPolicy,proto3,enum=blixard.v1.RestartPolicy" json:"restart_policy,omitempty"`
 	// Where the VM runs after the loss of its host.
@@ -559,11 +611,11 @@ func (x *VMSpec) GetMachine() Machine {
 	return Machine_MACHINE_UNSPECIFIED
 }
 
-func (x *VMSpec) GetWarm() bool {
+func (x *VMSpec) GetTemplate() TemplateUse {
 	if x != nil {
-		return x.Warm
+		return x.Template
 	}
-	return false
+	return TemplateUse_TEMPLATE_USE_UNSPECIFIED
 }
 
 func (x *VMSpec) GetRestartPolicy() RestartPolicy {
@@ -3395,7 +3447,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xbe\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdf\n" +
 	"\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
@@ -3415,8 +3467,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06shares\x18\n" +
 	" \x03(\v2\x11.blixard.v1.ShareR\x06shares\x123\n" +
 	"\adevices\x18\v \x03(\v2\x19.blixard.v1.DeviceRequestR\adevices\x12-\n" +
-	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x12\x12\n" +
-	"\x04warm\x18\r \x01(\bR\x04warm\x12@\n" +
+	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x123\n" +
+	"\btemplate\x18\r \x01(\x0e2\x17.blixard.v1.TemplateUseR\btemplate\x12@\n" +
 	"\x0erestart_policy\x18\x0e \x01(\x0e2\x19.blixard.v1.RestartPolicyR\rrestartPolicy\x128\n" +
 	"\fon_host_loss\x18\x0f \x01(\x0e2\x16.blixard.v1.OnHostLossR\n" +
 	"onHostLoss\x121\n" +
@@ -3684,7 +3736,11 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\aMachine\x12\x17\n" +
 	"\x13MACHINE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fMACHINE_MICROVM\x10\x01\x12\x0f\n" +
-	"\vMACHINE_Q35\x10\x02*\x83\x01\n" +
+	"\vMACHINE_Q35\x10\x02*X\n" +
+	"\vTemplateUse\x12\x1c\n" +
+	"\x18TEMPLATE_USE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11TEMPLATE_USE_AUTO\x10\x01\x12\x14\n" +
+	"\x10TEMPLATE_USE_OFF\x10\x02*\x83\x01\n" +
 	"\rRestartPolicy\x12\x1e\n" +
 	"\x1aRESTART_POLICY_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RESTART_POLICY_ALWAYS\x10\x01\x12\x1d\n" +
@@ -3716,117 +3772,119 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_spec_proto_rawDescData
 }
 
-var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
 var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
-	(RestartPolicy)(0),          // 2: blixard.v1.RestartPolicy
-	(OnHostLoss)(0),             // 3: blixard.v1.OnHostLoss
-	(OnUpdate)(0),               // 4: blixard.v1.OnUpdate
-	(Protocol)(0),               // 5: blixard.v1.Protocol
-	(*VMSpec)(nil),              // 6: blixard.v1.VMSpec
-	(*SecretMount)(nil),         // 7: blixard.v1.SecretMount
-	(*ImageRef)(nil),            // 8: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 9: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 10: blixard.v1.MountedFiles
-	(*Program)(nil),             // 11: blixard.v1.Program
-	(*GuestOptions)(nil),        // 12: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 13: blixard.v1.BootImage
-	(*Disk)(nil),                // 14: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 15: blixard.v1.DiskLimit
-	(*Process)(nil),             // 16: blixard.v1.Process
-	(*Nixos)(nil),               // 17: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 18: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 19: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 20: blixard.v1.Kernel
-	(*Flake)(nil),               // 21: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 22: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 23: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 24: blixard.v1.Interface
-	(*UserInterface)(nil),       // 25: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 26: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 27: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 28: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 29: blixard.v1.VolumeMount
-	(*Share)(nil),               // 30: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 31: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 32: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 33: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 34: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 35: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 36: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 37: blixard.v1.HTTPProbe
-	nil,                         // 38: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 39: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 40: blixard.v1.Program.EnvEntry
-	nil,                         // 41: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 42: google.protobuf.Duration
+	(TemplateUse)(0),            // 2: blixard.v1.TemplateUse
+	(RestartPolicy)(0),          // 3: blixard.v1.RestartPolicy
+	(OnHostLoss)(0),             // 4: blixard.v1.OnHostLoss
+	(OnUpdate)(0),               // 5: blixard.v1.OnUpdate
+	(Protocol)(0),               // 6: blixard.v1.Protocol
+	(*VMSpec)(nil),              // 7: blixard.v1.VMSpec
+	(*SecretMount)(nil),         // 8: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 9: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 10: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 11: blixard.v1.MountedFiles
+	(*Program)(nil),             // 12: blixard.v1.Program
+	(*GuestOptions)(nil),        // 13: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 14: blixard.v1.BootImage
+	(*Disk)(nil),                // 15: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 16: blixard.v1.DiskLimit
+	(*Process)(nil),             // 17: blixard.v1.Process
+	(*Nixos)(nil),               // 18: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 19: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 20: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 21: blixard.v1.Kernel
+	(*Flake)(nil),               // 22: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 23: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 24: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 25: blixard.v1.Interface
+	(*UserInterface)(nil),       // 26: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 27: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 28: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 29: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 30: blixard.v1.VolumeMount
+	(*Share)(nil),               // 31: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 32: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 33: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 34: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 35: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 36: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 37: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 38: blixard.v1.HTTPProbe
+	nil,                         // 39: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 40: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 41: blixard.v1.Program.EnvEntry
+	nil,                         // 42: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 43: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	9,  // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	13, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	16, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	17, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	21, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	24, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	29, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	30, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	31, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	10, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	14, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	17, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	18, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	22, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	25, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	30, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	31, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	32, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
-	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
-	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
-	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	32, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	38, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	42, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	42, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	7,  // 18: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
-	39, // 19: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	12, // 20: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	10, // 21: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	8,  // 22: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	40, // 23: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	12, // 24: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	8,  // 25: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	8,  // 26: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	14, // 27: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	11, // 28: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	8,  // 29: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	15, // 30: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	41, // 31: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	18, // 32: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	19, // 33: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	20, // 34: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	8,  // 35: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	8,  // 36: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	8,  // 37: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	22, // 38: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 39: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	28, // 40: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	23, // 41: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	25, // 42: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	26, // 43: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	28, // 44: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	27, // 45: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	27, // 46: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 47: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	15, // 48: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	33, // 49: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	34, // 50: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	36, // 51: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	37, // 52: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	35, // 53: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	42, // 54: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	42, // 55: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	42, // 56: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	42, // 57: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	58, // [58:58] is the sub-list for method output_type
-	58, // [58:58] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	2,  // 11: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
+	3,  // 12: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
+	4,  // 13: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
+	5,  // 14: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
+	33, // 15: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	39, // 16: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	43, // 17: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	43, // 18: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	8,  // 19: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	40, // 20: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	13, // 21: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	11, // 22: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	9,  // 23: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	41, // 24: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	13, // 25: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	9,  // 26: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	9,  // 27: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	15, // 28: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	12, // 29: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	9,  // 30: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	16, // 31: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	42, // 32: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	19, // 33: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	20, // 34: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	21, // 35: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	9,  // 36: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	9,  // 37: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	9,  // 38: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	23, // 39: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 40: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	29, // 41: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	24, // 42: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	26, // 43: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	27, // 44: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	29, // 45: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	28, // 46: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	28, // 47: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	6,  // 48: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	16, // 49: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	34, // 50: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	35, // 51: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	37, // 52: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	38, // 53: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	36, // 54: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	43, // 55: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	43, // 56: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	43, // 57: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	43, // 58: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	59, // [59:59] is the sub-list for method output_type
+	59, // [59:59] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3868,7 +3926,7 @@ func file_blixard_v1_spec_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
-			NumEnums:      6,
+			NumEnums:      7,
 			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,

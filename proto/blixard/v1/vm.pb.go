@@ -669,8 +669,8 @@ type VMStatus struct {
 	ReadyGeneration uint32 `protobuf:"varint,22,opt,name=ready_generation,json=readyGeneration,proto3" json:"ready_generation,omitempty"`
 	// The VM restarts as soon as its newest generation is ready.
 	RestartPending bool `protobuf:"varint,23,opt,name=restart_pending,json=restartPending,proto3" json:"restart_pending,omitempty"`
-	// The VM was started from its saved first boot.
-	Warm bool `protobuf:"varint,24,opt,name=warm,proto3" json:"warm,omitempty"`
+	// The VM was started from a template, without a boot.
+	FromTemplate bool `protobuf:"varint,24,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// Why the guest does not have the memory of the spec; empty: it has.
 	MemoryMessage string `protobuf:"bytes,25,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
 	// The memory of the running guest is being changed.
@@ -891,9 +891,9 @@ func (x *VMStatus) GetRestartPending() bool {
 	return false
 }
 
-func (x *VMStatus) GetWarm() bool {
+func (x *VMStatus) GetFromTemplate() bool {
 	if x != nil {
-		return x.Warm
+		return x.FromTemplate
 	}
 	return false
 }
@@ -3986,7 +3986,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x90\v\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xa1\v\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4020,8 +4020,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05build\x18\x14 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x12(\n" +
 	"\x05disks\x18\x15 \x03(\v2\x12.blixard.v1.VMDiskR\x05disks\x12)\n" +
 	"\x10ready_generation\x18\x16 \x01(\rR\x0freadyGeneration\x12'\n" +
-	"\x0frestart_pending\x18\x17 \x01(\bR\x0erestartPending\x12\x12\n" +
-	"\x04warm\x18\x18 \x01(\bR\x04warm\x12%\n" +
+	"\x0frestart_pending\x18\x17 \x01(\bR\x0erestartPending\x12#\n" +
+	"\rfrom_template\x18\x18 \x01(\bR\ffromTemplate\x12%\n" +
 	"\x0ememory_message\x18\x19 \x01(\tR\rmemoryMessage\x12\x1a\n" +
 	"\bresizing\x18\x1a \x01(\bR\bresizing\x12)\n" +
 	"\x10restore_snapshot\x18\x1b \x01(\tR\x0frestoreSnapshot\x12?\n" +

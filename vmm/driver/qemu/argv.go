@@ -139,6 +139,9 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	for _, address := range b.Devices {
 		argv = append(argv, "-device", "vfio-pci,host="+address)
 	}
+	if b.Kernel == "" { // the guest comes from a template
+		return argv, nil
+	}
 	argv = append(argv, "-kernel", b.Kernel)
 	if b.Initrd != "" {
 		argv = append(argv, "-initrd", b.Initrd)
@@ -212,7 +215,7 @@ func KernelArgsConfig(args string) (config []byte, ok bool) {
 func moveKernelArgs(c *driver.Command, file string) error {
 	last := len(c.Argv) - 1
 	config, ok := KernelArgsConfig(c.Argv[last])
-	if !ok {
+	if !ok || c.Argv[last-1] != "-append" {
 		return nil
 	}
 	c.KernelArgs, c.ConfigFiles = c.Argv[last], []string{file}

@@ -16,6 +16,7 @@ import (
 // Machine holds the QEMU settings that all VMs of a host share.
 type Machine struct {
 	Program   string
+	Version   string
 	KVM       bool
 	TSCKHz    int  // under emulation; 0: not known
 	noSandbox bool // QEMU was built without seccomp

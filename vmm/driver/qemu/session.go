@@ -84,7 +84,7 @@ var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 // connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
 func (s *Session) connectLoop(ctx context.Context) {
 	defer close(s.done)
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	for pause := 4 * time.Millisecond; ; pause = min(pause+pause/4, time.Second) {
 		if c, err := s.dialQMP(ctx); err == nil {
 			s.serveConn(ctx, c)
 			pause = 10 * time.Millisecond
@@ -237,7 +237,7 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 		select { // QEMU may still be starting
 		case <-ctx.Done():
 			return nil, errNoQMP
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }

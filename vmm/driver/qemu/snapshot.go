@@ -114,13 +114,17 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 		return err
 	}
 	defer f.Close()
+	return s.loadStream(ctx, f)
+}
+
+func (s *Session) loadStream(ctx context.Context, stream io.Reader) error {
 	conn, err := s.dialIncoming(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if _, err := io.Copy(timeoutConn{conn}, f); err != nil {
+	if _, err := io.Copy(timeoutConn{conn}, stream); err != nil {
 		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.logTail())
 	}
 	conn.Close()
@@ -171,7 +175,7 @@ func (s *Session) waitForStatus(ctx context.Context, state, transfer string) err
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(10 * time.Millisecond):
+		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }

@@ -4,6 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"net"
+	"os"
+	"syscall"
 )
 
 // # How a guest moves
@@ -99,6 +103,31 @@ func (c *Client) SaveTo(ctx context.Context, socket string) error {
 		return err
 	}
 	return c.Execute(ctx, "migrate", map[string]any{"uri": "unix:" + socket}, nil)
+}
+
+// ReadGuest returns the migration stream of a paused guest, of at most limit bytes. No other command may run meanwhile.
+func (c *Client) ReadGuest(ctx context.Context, limit int64) ([]byte, error) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	defer context.AfterFunc(ctx, func() { r.Close() })()
+	_, _, err = c.conn.(*net.UnixConn).WriteMsgUnix([]byte(" "), syscall.UnixRights(int(w.Fd())), nil) // QEMU keeps the descriptor for getfd
+	if err := cmp.Or(err, w.Close(), c.Execute(ctx, "getfd", map[string]any{"fdname": "out"}, nil),
+		c.Execute(ctx, "migrate", map[string]any{"uri": "fd:out"}, nil)); err != nil {
+		return nil, err
+	}
+	stream, err := io.ReadAll(io.LimitReader(r, limit))
+	if m, queryErr := c.Migration(ctx); m.Status != MigrationCompleted {
+		return nil, cmp.Or(err, queryErr, fmt.Errorf("QEMU has not saved the guest: %s %s", m.Status, m.Desc))
+	}
+	return stream, err
+}
+
+// SkipFileMemory sets whether a migration leaves out the memory that is in a file. Both sides need the same setting.
+func (c *Client) SkipFileMemory(ctx context.Context, skip bool) error {
+	return c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": []capability{{"x-ignore-shared", skip}}}, nil)
 }
 
 // ReceiveAt has a target, started with -S -incoming defer, wait for a guest on a

@@ -66,6 +66,14 @@ func (p *process) startVM() error {
 	}
 	defer unix.Close(held)
 
+	if s.Inherit.Path != "" {
+		if err := openInherited(s.Inherit); err != nil {
+			p.vm.abortStart()
+			return fmt.Errorf("open %s: %w", s.Inherit.Path, err)
+		}
+		defer unix.Close(shim.InheritedFD)
+	}
+
 	if s.Cgroup != "" {
 		fd, err := freshCgroup(s.Cgroup)
 		if err != nil {
@@ -95,6 +103,28 @@ func (p *process) startVM() error {
 	}
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	return nil
+}
+
+// openInherited opens a file as shim.InheritedFD.
+func openInherited(f shim.File) error {
+	fd, err := unix.Open(f.Path, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || st.Dev != f.Device || st.Ino != f.Inode {
+		return errors.New("the file was replaced")
+	}
+	if flags, err := unix.FcntlInt(shim.InheritedFD, unix.F_GETFD, 0); err == nil && flags == 0 {
+		unix.Close(shim.InheritedFD) // left open by the shell that has started the daemon
+	}
+	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD, shim.InheritedFD)
+	if err == nil && copied != shim.InheritedFD {
+		unix.Close(copied)
+		return unix.EBUSY
+	}
+	return err
 }
 
 // freshCgroup creates a cgroup, and fails if it exists. The kernel kills new processes in a cgroup

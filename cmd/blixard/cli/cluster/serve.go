@@ -39,6 +39,7 @@ type ServeCmd struct {
 	Label      map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
 	Device     []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
 	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"${cgroup_help}"`
+	Templates  string            `env:"BLIXARD_TEMPLATES" placeholder:"DIR" help:"Directory of templates (default: in the data directory)."`
 	GuestNice  *int              `env:"BLIXARD_GUEST_NICE" placeholder:"0-19" help:"How much lower the CPU priority of guests is (default 5)."`
 	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"${vm_users_help}"`
 	Jailer     string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
@@ -113,6 +114,7 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	daemon.Set(&cfg.Capacity.Memory, c.Memory)
 	daemon.Set(&cfg.Capacity.Disk, c.Disk)
 	daemon.Set(&cfg.Cgroup, c.Cgroup)
+	daemon.Set(&cfg.Templates, c.Templates)
 	daemon.Set(&cfg.GuestNice, c.GuestNice)
 	daemon.Set(&cfg.VMUsers, c.VMUsers)
 	daemon.Set(&cfg.Jailer, c.Jailer)

@@ -26,7 +26,7 @@ type SpecFlags struct {
 	Flake      string            `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
 	Hypervisor string            `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
 	Machine    string            `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
-	Warm       *bool             `negatable:"" help:"Start from a saved boot if the host has one. Needs the guest agent and no writable disks."`
+	Template   string            `placeholder:"WHEN" help:"Start from a template of the host: auto, or off to boot the kernel (default auto)."`
 	Health     string            `placeholder:"PROBE" help:"${spec_health_help}"`
 	Image      string            `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
 	Kernel     string            `placeholder:"WHAT" help:"Kernel: a file, sha256:DIGEST or an image name." predictor:"image"`
@@ -147,7 +147,6 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	draft.SetIfGiven(&s.Vcpus, c.Vcpus)
 	draft.SetIfGiven(&s.MemoryBytes, (*uint64)(c.Memory))
 	draft.SetIfGiven(&s.Priority, c.Priority)
-	draft.SetIfGiven(&s.Warm, c.Warm)
 	draft.SetIfGiven(&s.Prebuild, c.Prebuild)
 	d.Labels = mergeMaps(d.Labels, c.Label)
 	s.Require = mergeMaps(s.Require, c.Require)
@@ -180,7 +179,7 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	if err := draft.EnumFlag(&s.Hypervisor, "--hypervisor", c.Hypervisor); err != nil {
 		return err
 	}
-	if err := draft.EnumFlag(&s.Machine, "--machine", c.Machine); err != nil {
+	if err := cmp.Or(draft.EnumFlag(&s.Machine, "--machine", c.Machine), draft.EnumFlag(&s.Template, "--template", c.Template)); err != nil {
 		return err
 	}
 	if err := applyRestartPolicy(s, policyFlag, policy); err != nil {

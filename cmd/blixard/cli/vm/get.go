@@ -26,7 +26,10 @@ func (c *getCmd) Run(s *session.Session) error {
 	if c.Spec {
 		return printSpecFile(s, r)
 	}
-	return showVM(s, r, warmNotes(r)...)
+	if r.GetStatus().GetFromTemplate() {
+		return showVM(s, r, "Started from a template")
+	}
+	return showVM(s, r)
 }
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
@@ -36,16 +39,4 @@ func printSpecFile(s *session.Session, vm *blixardv1.VM) error {
 		_, err = s.Out.Write(file)
 	}
 	return err
-}
-
-// warmNotes returns whether a running VM with warm starts has used its saved boot, as a note.
-func warmNotes(v *blixardv1.VM) []string {
-	st := v.GetStatus()
-	switch {
-	case !v.GetEffectiveSpec().GetWarm() || st.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
-		return nil
-	case st.GetWarm():
-		return []string{"Started warm: from its saved boot"}
-	}
-	return []string{"Started cold: with a normal boot"}
 }

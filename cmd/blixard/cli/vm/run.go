@@ -57,6 +57,7 @@ type RunCmd struct {
 	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
+	Template   string            `placeholder:"WHEN" help:"Start from a template of the host: auto, or off to boot the kernel (default auto)."`
 	DockerFlags
 
 	localMounts []localMount
@@ -182,7 +183,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
 		CpuShares: c.CPUShares,
 	}
-	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Alias: c.Alias, Require: c.Require,
+	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Alias: c.Alias, Require: c.Require, Template: c.Template,
 		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies, Secret: c.Secret}
 	if c.Rm && len(c.Volume)+len(c.VolumesFrom) == 0 && (c.Copies == nil || *c.Copies == 1) {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")

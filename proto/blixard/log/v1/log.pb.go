@@ -4828,7 +4828,7 @@ type Observation struct {
 	BootedMemoryMib uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
 	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	MemoryMessage   string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
-	Warm            bool   `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
+	FromTemplate    bool   `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// The cluster fills in the time.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	// The host's progress in the migration of this assignment.
@@ -5051,9 +5051,9 @@ func (x *Observation) GetMemoryMessage() string {
 	return ""
 }
 
-func (x *Observation) GetWarm() bool {
+func (x *Observation) GetFromTemplate() bool {
 	if x != nil {
-		return x.Warm
+		return x.FromTemplate
 	}
 	return false
 }
@@ -7469,7 +7469,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\x8b\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\x9c\n" +
 	"\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
@@ -7498,8 +7498,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
-	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12\x13\n" +
-	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x12:\n" +
+	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
+	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x12:\n" +
 	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12=\n" +
 	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x15\n" +
 	"\x05disks\x18\xc8\x01 \x03(\tR\x05disks\x12$\n" +

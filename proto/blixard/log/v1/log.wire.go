@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17530) + uint(17530-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17547) + uint(17547-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2957,7 +2957,7 @@ func (x *Observation) sizeWire() (n int) {
 	if len(x.MemoryMessage) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.MemoryMessage))
 	}
-	if x.Warm {
+	if x.FromTemplate {
 		n += 2 + 1
 	}
 	for _, v := range x.Disks {
@@ -3004,8 +3004,8 @@ func (x *Observation) writeWire(b []byte, i int) int {
 		i = putString(b, i, x.Disks[k])
 		i = putVarint(b, i, 1602)
 	}
-	if x.Warm {
-		i = putBool(b, i, x.Warm)
+	if x.FromTemplate {
+		i = putBool(b, i, x.FromTemplate)
 		i = putVarint(b, i, 1440)
 	}
 	if len(x.MemoryMessage) > 0 {

@@ -120,8 +120,8 @@ const (
 	Capability_CAPABILITY_QCOW2 Capability = 16
 	// More than one machine type to choose from (VMSpec.machine).
 	Capability_CAPABILITY_MACHINE_TYPES Capability = 17
-	// Starts a VM from its saved boot (VMSpec.warm).
-	Capability_CAPABILITY_WARM_START Capability = 18
+	// Starts the VM of a container image from a template.
+	Capability_CAPABILITY_TEMPLATES Capability = 18
 	// Reaches Blixard's agent in the guest of an image: exec, copy, its health.
 	Capability_CAPABILITY_AGENT Capability = 19
 	// Lets people type on the console of an image's guest.
@@ -151,7 +151,7 @@ var (
 		15: "CAPABILITY_DEVICES",
 		16: "CAPABILITY_QCOW2",
 		17: "CAPABILITY_MACHINE_TYPES",
-		18: "CAPABILITY_WARM_START",
+		18: "CAPABILITY_TEMPLATES",
 		19: "CAPABILITY_AGENT",
 		20: "CAPABILITY_CONSOLE",
 		21: "CAPABILITY_COPIES",
@@ -175,7 +175,7 @@ var (
 		"CAPABILITY_DEVICES":       15,
 		"CAPABILITY_QCOW2":         16,
 		"CAPABILITY_MACHINE_TYPES": 17,
-		"CAPABILITY_WARM_START":    18,
+		"CAPABILITY_TEMPLATES":     18,
 		"CAPABILITY_AGENT":         19,
 		"CAPABILITY_CONSOLE":       20,
 		"CAPABILITY_COPIES":        21,
@@ -262,6 +262,59 @@ func (Machine) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{2}
 }
 
+// TemplateUse defines whether a VM may start from a template: a booted kernel that the VMs of a host share.
+type TemplateUse int32
+
+const (
+	// Means TEMPLATE_USE_AUTO.
+	TemplateUse_TEMPLATE_USE_UNSPECIFIED TemplateUse = 0
+	// The VM starts from a template if its host has a suitable one.
+	TemplateUse_TEMPLATE_USE_AUTO TemplateUse = 1
+	// The VM always boots its kernel.
+	TemplateUse_TEMPLATE_USE_OFF TemplateUse = 2
+)
+
+// Enum value maps for TemplateUse.
+var (
+	TemplateUse_name = map[int32]string{
+		0: "TEMPLATE_USE_UNSPECIFIED",
+		1: "TEMPLATE_USE_AUTO",
+		2: "TEMPLATE_USE_OFF",
+	}
+	TemplateUse_value = map[string]int32{
+		"TEMPLATE_USE_UNSPECIFIED": 0,
+		"TEMPLATE_USE_AUTO":        1,
+		"TEMPLATE_USE_OFF":         2,
+	}
+)
+
+func (x TemplateUse) Enum() *TemplateUse {
+	p := new(TemplateUse)
+	*p = x
+	return p
+}
+
+func (x TemplateUse) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TemplateUse) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_vm_proto_enumTypes[3].Descriptor()
+}
+
+func (TemplateUse) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_vm_proto_enumTypes[3]
+}
+
+func (x TemplateUse) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TemplateUse.Descriptor instead.
+func (TemplateUse) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
+}
+
 type RestartPolicy int32
 
 const (
@@ -300,11 +353,11 @@ func (x RestartPolicy) String() string {
 }
 
 func (RestartPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[3].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[4].Descriptor()
 }
 
 func (RestartPolicy) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[3]
+	return &file_blixard_log_v1_vm_proto_enumTypes[4]
 }
 
 func (x RestartPolicy) Number() protoreflect.EnumNumber {
@@ -313,7 +366,7 @@ func (x RestartPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RestartPolicy.Descriptor instead.
 func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 // OnHostLoss selects what the cluster does when a VM's host is lost.
@@ -353,11 +406,11 @@ func (x OnHostLoss) String() string {
 }
 
 func (OnHostLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[4].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[5].Descriptor()
 }
 
 func (OnHostLoss) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[4]
+	return &file_blixard_log_v1_vm_proto_enumTypes[5]
 }
 
 func (x OnHostLoss) Number() protoreflect.EnumNumber {
@@ -366,7 +419,7 @@ func (x OnHostLoss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnHostLoss.Descriptor instead.
 func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 // OnUpdate selects when a new spec takes effect.
@@ -406,11 +459,11 @@ func (x OnUpdate) String() string {
 }
 
 func (OnUpdate) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[5].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[6].Descriptor()
 }
 
 func (OnUpdate) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[5]
+	return &file_blixard_log_v1_vm_proto_enumTypes[6]
 }
 
 func (x OnUpdate) Number() protoreflect.EnumNumber {
@@ -419,7 +472,7 @@ func (x OnUpdate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnUpdate.Descriptor instead.
 func (OnUpdate) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 // LeaseClass orders the leases that may bound the life of an instance, tightest last.
@@ -462,11 +515,11 @@ func (x LeaseClass) String() string {
 }
 
 func (LeaseClass) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[6].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[7].Descriptor()
 }
 
 func (LeaseClass) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[6]
+	return &file_blixard_log_v1_vm_proto_enumTypes[7]
 }
 
 func (x LeaseClass) Number() protoreflect.EnumNumber {
@@ -475,7 +528,7 @@ func (x LeaseClass) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LeaseClass.Descriptor instead.
 func (LeaseClass) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 // Phase is the lifecycle state of a VM, as operators see it.
@@ -541,11 +594,11 @@ func (x Phase) String() string {
 }
 
 func (Phase) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[7].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[8].Descriptor()
 }
 
 func (Phase) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[7]
+	return &file_blixard_log_v1_vm_proto_enumTypes[8]
 }
 
 func (x Phase) Number() protoreflect.EnumNumber {
@@ -554,7 +607,7 @@ func (x Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Phase.Descriptor instead.
 func (Phase) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 // HealthState is the result of a VM's health probes.
@@ -596,11 +649,11 @@ func (x HealthState) String() string {
 }
 
 func (HealthState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[8].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
 }
 
 func (HealthState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[8]
+	return &file_blixard_log_v1_vm_proto_enumTypes[9]
 }
 
 func (x HealthState) Number() protoreflect.EnumNumber {
@@ -609,7 +662,7 @@ func (x HealthState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HealthState.Descriptor instead.
 func (HealthState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 // ReplicaState decides whether a replica of a service gets new connections.
@@ -665,11 +718,11 @@ func (x ReplicaState) String() string {
 }
 
 func (ReplicaState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
 }
 
 func (ReplicaState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+	return &file_blixard_log_v1_vm_proto_enumTypes[10]
 }
 
 func (x ReplicaState) Number() protoreflect.EnumNumber {
@@ -678,7 +731,7 @@ func (x ReplicaState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaState.Descriptor instead.
 func (ReplicaState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 // BootState is how far the system in a guest has booted.
@@ -721,11 +774,11 @@ func (x BootState) String() string {
 }
 
 func (BootState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
 }
 
 func (BootState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[10]
+	return &file_blixard_log_v1_vm_proto_enumTypes[11]
 }
 
 func (x BootState) Number() protoreflect.EnumNumber {
@@ -734,7 +787,7 @@ func (x BootState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootState.Descriptor instead.
 func (BootState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 // Protocol of a port.
@@ -772,11 +825,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[12].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[11]
+	return &file_blixard_log_v1_vm_proto_enumTypes[12]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -785,7 +838,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 // MigrationState is the progress of a migration.
@@ -855,11 +908,11 @@ func (x MigrationState) String() string {
 }
 
 func (MigrationState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[12].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[13].Descriptor()
 }
 
 func (MigrationState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[12]
+	return &file_blixard_log_v1_vm_proto_enumTypes[13]
 }
 
 func (x MigrationState) Number() protoreflect.EnumNumber {
@@ -868,7 +921,7 @@ func (x MigrationState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationState.Descriptor instead.
 func (MigrationState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 // Artifact names content by its SHA-256.
@@ -2816,11 +2869,8 @@ type VMSpec struct {
 	// host, and waits for that host when it is lost.
 	Volumes []*VolumeMount `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Only for image under QEMU.
-	Machine Machine `protobuf:"varint,170,opt,name=machine,proto3,enum=blixard.log.v1.Machine" json:"machine,omitempty"`
-	// The host saves the VM when its agent first answers, and later starts it from that state. If the
-	// saved boot no longer matches, the VM boots normally. Only for image, without volumes, shares,
-	// devices and writable disks.
-	Warm bool `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
+	Machine  Machine     `protobuf:"varint,170,opt,name=machine,proto3,enum=blixard.log.v1.Machine" json:"machine,omitempty"`
+	Template TemplateUse `protobuf:"varint,180,opt,name=template,proto3,enum=blixard.log.v1.TemplateUse" json:"template,omitempty"`
 	// Host directories, at most 8. The guest mounts each by its tag (mount -t virtiofs TAG DIR), so
 	// mount_point is empty. Only for image; nixos uses Nixos.shares.
 	Shares []*Share `protobuf:"bytes,190,rep,name=shares,proto3" json:"shares,omitempty"`
@@ -3042,11 +3092,11 @@ func (x *VMSpec) GetMachine() Machine {
 	return Machine_MACHINE_UNSPECIFIED
 }
 
-func (x *VMSpec) GetWarm() bool {
+func (x *VMSpec) GetTemplate() TemplateUse {
 	if x != nil {
-		return x.Warm
+		return x.Template
 	}
-	return false
+	return TemplateUse_TEMPLATE_USE_UNSPECIFIED
 }
 
 func (x *VMSpec) GetShares() []*Share {
@@ -5213,8 +5263,8 @@ type VMStatus struct {
 	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	// Why the guest's memory differs from the spec.
 	MemoryMessage string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
-	// The attempt resumed from a saved boot (VMSpec.warm).
-	Warm bool `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
+	// The attempt started from a template.
+	FromTemplate bool `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// The assignment revision that the host had carried out or begun.
 	AssignmentRevision uint64       `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	Replica            ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
@@ -5378,9 +5428,9 @@ func (x *VMStatus) GetMemoryMessage() string {
 	return ""
 }
 
-func (x *VMStatus) GetWarm() bool {
+func (x *VMStatus) GetFromTemplate() bool {
 	if x != nil {
-		return x.Warm
+		return x.FromTemplate
 	}
 	return false
 }
@@ -7003,7 +7053,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xc8\v\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xed\v\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -7031,8 +7081,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\bnetworks\x18P \x03(\v2\x19.blixard.log.v1.InterfaceR\bnetworks\x127\n" +
 	"\adevices\x18Z \x03(\v2\x1d.blixard.log.v1.DeviceRequestR\adevices\x125\n" +
 	"\avolumes\x18x \x03(\v2\x1b.blixard.log.v1.VolumeMountR\avolumes\x122\n" +
-	"\amachine\x18\xaa\x01 \x01(\x0e2\x17.blixard.log.v1.MachineR\amachine\x12\x13\n" +
-	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x12.\n" +
+	"\amachine\x18\xaa\x01 \x01(\x0e2\x17.blixard.log.v1.MachineR\amachine\x128\n" +
+	"\btemplate\x18\xb4\x01 \x01(\x0e2\x1b.blixard.log.v1.TemplateUseR\btemplate\x12.\n" +
 	"\x06shares\x18\xbe\x01 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x12)\n" +
 	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x12\x17\n" +
 	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x12\"\n" +
@@ -7220,7 +7270,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xcb\x06\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xdc\x06\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -7242,8 +7292,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
-	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12\x13\n" +
-	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x120\n" +
+	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
+	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x120\n" +
 	"\x13assignment_revision\x18\xe6\x01 \x01(\x04R\x12assignmentRevision\x127\n" +
 	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xa2\x01\n" +
 	"\aFailure\x12\x18\n" +
@@ -7397,7 +7447,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0fHYPERVISOR_QEMU\x10\x01\x12\x1f\n" +
 	"\x1bHYPERVISOR_CLOUD_HYPERVISOR\x10\x02\x12\x1a\n" +
 	"\x16HYPERVISOR_FIRECRACKER\x10\x03\x12\x16\n" +
-	"\x12HYPERVISOR_PROCESS\x10\x04*\xab\x04\n" +
+	"\x12HYPERVISOR_PROCESS\x10\x04*\xaa\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -7418,15 +7468,19 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x12CAPABILITY_BALLOON\x10\x0e\x12\x16\n" +
 	"\x12CAPABILITY_DEVICES\x10\x0f\x12\x14\n" +
 	"\x10CAPABILITY_QCOW2\x10\x10\x12\x1c\n" +
-	"\x18CAPABILITY_MACHINE_TYPES\x10\x11\x12\x19\n" +
-	"\x15CAPABILITY_WARM_START\x10\x12\x12\x14\n" +
+	"\x18CAPABILITY_MACHINE_TYPES\x10\x11\x12\x18\n" +
+	"\x14CAPABILITY_TEMPLATES\x10\x12\x12\x14\n" +
 	"\x10CAPABILITY_AGENT\x10\x13\x12\x16\n" +
 	"\x12CAPABILITY_CONSOLE\x10\x14\x12\x15\n" +
 	"\x11CAPABILITY_COPIES\x10\x15*H\n" +
 	"\aMachine\x12\x17\n" +
 	"\x13MACHINE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fMACHINE_MICROVM\x10\x01\x12\x0f\n" +
-	"\vMACHINE_Q35\x10\x02*\x83\x01\n" +
+	"\vMACHINE_Q35\x10\x02*X\n" +
+	"\vTemplateUse\x12\x1c\n" +
+	"\x18TEMPLATE_USE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11TEMPLATE_USE_AUTO\x10\x01\x12\x14\n" +
+	"\x10TEMPLATE_USE_OFF\x10\x02*\x83\x01\n" +
 	"\rRestartPolicy\x12\x1e\n" +
 	"\x1aRESTART_POLICY_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RESTART_POLICY_ALWAYS\x10\x01\x12\x1d\n" +
@@ -7505,208 +7559,210 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_vm_proto_rawDescData
 }
 
-var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
+var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
 var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
 	(Machine)(0),                  // 2: blixard.log.v1.Machine
-	(RestartPolicy)(0),            // 3: blixard.log.v1.RestartPolicy
-	(OnHostLoss)(0),               // 4: blixard.log.v1.OnHostLoss
-	(OnUpdate)(0),                 // 5: blixard.log.v1.OnUpdate
-	(LeaseClass)(0),               // 6: blixard.log.v1.LeaseClass
-	(Phase)(0),                    // 7: blixard.log.v1.Phase
-	(HealthState)(0),              // 8: blixard.log.v1.HealthState
-	(ReplicaState)(0),             // 9: blixard.log.v1.ReplicaState
-	(BootState)(0),                // 10: blixard.log.v1.BootState
-	(Protocol)(0),                 // 11: blixard.log.v1.Protocol
-	(MigrationState)(0),           // 12: blixard.log.v1.MigrationState
-	(*Artifact)(nil),              // 13: blixard.log.v1.Artifact
-	(*Image)(nil),                 // 14: blixard.log.v1.Image
-	(*Program)(nil),               // 15: blixard.log.v1.Program
-	(*ContainerImage)(nil),        // 16: blixard.log.v1.ContainerImage
-	(*GuestOptions)(nil),          // 17: blixard.log.v1.GuestOptions
-	(*MountedFiles)(nil),          // 18: blixard.log.v1.MountedFiles
-	(*Disk)(nil),                  // 19: blixard.log.v1.Disk
-	(*Process)(nil),               // 20: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 21: blixard.log.v1.Nixos
-	(*Network)(nil),               // 22: blixard.log.v1.Network
-	(*Tap)(nil),                   // 23: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 24: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 25: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 26: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 27: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 28: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 29: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 30: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 31: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 32: blixard.log.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),         // 33: blixard.log.v1.MicrovmVolume
-	(*VMSpec)(nil),                // 34: blixard.log.v1.VMSpec
-	(*SecretMount)(nil),           // 35: blixard.log.v1.SecretMount
-	(*DeviceRequest)(nil),         // 36: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 37: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 38: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 39: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 40: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 41: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 42: blixard.log.v1.AgentProbe
-	(*CommandProbe)(nil),          // 43: blixard.log.v1.CommandProbe
-	(*TCPProbe)(nil),              // 44: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 45: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 46: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 47: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 48: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 49: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 50: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 51: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 52: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 53: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 54: blixard.log.v1.Pins
-	(*Runner)(nil),                // 55: blixard.log.v1.Runner
-	(*Generation)(nil),            // 56: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 57: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 58: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 59: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 60: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 61: blixard.log.v1.Failure
-	(*VM)(nil),                    // 62: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 63: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 64: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 65: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 66: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 67: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 68: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 69: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 70: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 71: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 72: blixard.log.v1.Explanation
-	nil,                           // 73: blixard.log.v1.Program.EnvEntry
-	nil,                           // 74: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 75: blixard.log.v1.Process.EnvEntry
-	nil,                           // 76: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 77: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 78: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 79: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 80: google.protobuf.Timestamp
+	(TemplateUse)(0),              // 3: blixard.log.v1.TemplateUse
+	(RestartPolicy)(0),            // 4: blixard.log.v1.RestartPolicy
+	(OnHostLoss)(0),               // 5: blixard.log.v1.OnHostLoss
+	(OnUpdate)(0),                 // 6: blixard.log.v1.OnUpdate
+	(LeaseClass)(0),               // 7: blixard.log.v1.LeaseClass
+	(Phase)(0),                    // 8: blixard.log.v1.Phase
+	(HealthState)(0),              // 9: blixard.log.v1.HealthState
+	(ReplicaState)(0),             // 10: blixard.log.v1.ReplicaState
+	(BootState)(0),                // 11: blixard.log.v1.BootState
+	(Protocol)(0),                 // 12: blixard.log.v1.Protocol
+	(MigrationState)(0),           // 13: blixard.log.v1.MigrationState
+	(*Artifact)(nil),              // 14: blixard.log.v1.Artifact
+	(*Image)(nil),                 // 15: blixard.log.v1.Image
+	(*Program)(nil),               // 16: blixard.log.v1.Program
+	(*ContainerImage)(nil),        // 17: blixard.log.v1.ContainerImage
+	(*GuestOptions)(nil),          // 18: blixard.log.v1.GuestOptions
+	(*MountedFiles)(nil),          // 19: blixard.log.v1.MountedFiles
+	(*Disk)(nil),                  // 20: blixard.log.v1.Disk
+	(*Process)(nil),               // 21: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 22: blixard.log.v1.Nixos
+	(*Network)(nil),               // 23: blixard.log.v1.Network
+	(*Tap)(nil),                   // 24: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 25: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 26: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 27: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 28: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 29: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 30: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 31: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 32: blixard.log.v1.Flake
+	(*MicrovmConfig)(nil),         // 33: blixard.log.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),         // 34: blixard.log.v1.MicrovmVolume
+	(*VMSpec)(nil),                // 35: blixard.log.v1.VMSpec
+	(*SecretMount)(nil),           // 36: blixard.log.v1.SecretMount
+	(*DeviceRequest)(nil),         // 37: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 38: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 39: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 40: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 41: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 42: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 43: blixard.log.v1.AgentProbe
+	(*CommandProbe)(nil),          // 44: blixard.log.v1.CommandProbe
+	(*TCPProbe)(nil),              // 45: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 46: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 47: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 48: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 49: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 50: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 51: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 52: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 53: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 54: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 55: blixard.log.v1.Pins
+	(*Runner)(nil),                // 56: blixard.log.v1.Runner
+	(*Generation)(nil),            // 57: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 58: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 59: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 60: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 61: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 62: blixard.log.v1.Failure
+	(*VM)(nil),                    // 63: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 64: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 65: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 66: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 67: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 68: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 69: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 70: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 71: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 72: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 73: blixard.log.v1.Explanation
+	nil,                           // 74: blixard.log.v1.Program.EnvEntry
+	nil,                           // 75: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 76: blixard.log.v1.Process.EnvEntry
+	nil,                           // 77: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 78: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 79: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 80: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 81: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	13,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	13,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	19,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	15,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	73,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	17,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	74,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	17,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
-	18,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
-	13,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
-	13,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	49,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	75,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	22,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	25,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	28,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	29,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	30,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	23,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	24,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	26,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	27,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	13,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	13,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	13,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	32,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	14,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
+	14,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
+	20,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	16,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
+	74,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	18,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
+	75,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	18,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
+	19,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
+	14,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
+	14,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	50,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	76,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	23,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	26,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	29,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	30,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	31,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	24,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	25,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	27,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	28,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	14,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	14,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	14,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	33,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 26: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	50,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	33,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
+	51,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	34,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
 	0,   // 29: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	14,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	20,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	21,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	31,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	16,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	76,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	77,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	40,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	47,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	36,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	38,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	15,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	21,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	22,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	32,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	17,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	4,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	5,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	77,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	78,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	6,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	41,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	48,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	37,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	39,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
 	2,   // 44: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	28,  // 45: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	35,  // 46: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
-	49,  // 47: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	41,  // 48: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	42,  // 49: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	44,  // 50: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	45,  // 51: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	43,  // 52: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
-	10,  // 53: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	50,  // 54: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	48,  // 55: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	48,  // 56: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	11,  // 57: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	11,  // 58: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	11,  // 59: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	13,  // 60: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 61: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	34,  // 62: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	54,  // 63: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	55,  // 64: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	80,  // 65: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	34,  // 66: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	58,  // 67: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 68: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 69: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 70: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	52,  // 71: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	37,  // 72: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	46,  // 73: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	7,   // 74: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	80,  // 75: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 76: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	46,  // 77: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	61,  // 78: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	9,   // 79: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	80,  // 80: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	34,  // 81: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	59,  // 82: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	60,  // 83: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	80,  // 84: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	54,  // 85: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	55,  // 86: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	53,  // 87: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	39,  // 88: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	57,  // 89: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	69,  // 90: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	68,  // 91: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	58,  // 92: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	66,  // 93: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	34,  // 94: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	67,  // 95: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	64,  // 96: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	65,  // 97: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	51,  // 98: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	63,  // 99: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	80,  // 100: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	78,  // 101: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	79,  // 102: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	58,  // 103: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	12,  // 104: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	59,  // 105: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	70,  // 106: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	80,  // 107: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	80,  // 108: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	62,  // 109: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	71,  // 110: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	111, // [111:111] is the sub-list for method output_type
-	111, // [111:111] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	3,   // 45: blixard.log.v1.VMSpec.template:type_name -> blixard.log.v1.TemplateUse
+	29,  // 46: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	36,  // 47: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
+	50,  // 48: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	42,  // 49: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	43,  // 50: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	45,  // 51: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	46,  // 52: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	44,  // 53: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
+	11,  // 54: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	51,  // 55: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	49,  // 56: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	49,  // 57: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	12,  // 58: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 59: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 60: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	14,  // 61: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 62: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	35,  // 63: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	55,  // 64: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	56,  // 65: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	81,  // 66: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	35,  // 67: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	59,  // 68: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	7,   // 69: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	7,   // 70: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 71: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	53,  // 72: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	38,  // 73: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	47,  // 74: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	8,   // 75: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	81,  // 76: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	9,   // 77: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	47,  // 78: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	62,  // 79: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	10,  // 80: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	81,  // 81: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	35,  // 82: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	60,  // 83: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	61,  // 84: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	81,  // 85: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	55,  // 86: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	56,  // 87: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	54,  // 88: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	40,  // 89: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	58,  // 90: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	70,  // 91: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	69,  // 92: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	59,  // 93: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	67,  // 94: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	35,  // 95: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	68,  // 96: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	65,  // 97: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	66,  // 98: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	52,  // 99: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	64,  // 100: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	81,  // 101: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	79,  // 102: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	80,  // 103: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	59,  // 104: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	13,  // 105: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	60,  // 106: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	71,  // 107: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	81,  // 108: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	81,  // 109: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	63,  // 110: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	72,  // 111: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	112, // [112:112] is the sub-list for method output_type
+	112, // [112:112] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7752,7 +7808,7 @@ func file_blixard_log_v1_vm_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
-			NumEnums:      13,
+			NumEnums:      14,
 			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,

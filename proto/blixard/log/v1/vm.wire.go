@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17837) + uint(17837-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17980) + uint(17980-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1317,8 +1317,8 @@ func (x *VMSpec) sizeWire() (n int) {
 	if x.Machine != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Machine))
 	}
-	if x.Warm {
-		n += 2 + 1
+	if x.Template != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Template))
 	}
 	for _, v := range x.Shares {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
@@ -1435,8 +1435,8 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 1522)
 	}
-	if x.Warm {
-		i = putBool(b, i, x.Warm)
+	if x.Template != 0 {
+		i = putVarint(b, i, uint64(x.Template))
 		i = putVarint(b, i, 1440)
 	}
 	if x.Machine != 0 {
@@ -2932,7 +2932,7 @@ func (x *VMStatus) sizeWire() (n int) {
 	if len(x.MemoryMessage) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.MemoryMessage))
 	}
-	if x.Warm {
+	if x.FromTemplate {
 		n += 2 + 1
 	}
 	if x.AssignmentRevision != 0 {
@@ -2958,8 +2958,8 @@ func (x *VMStatus) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, uint64(x.AssignmentRevision))
 		i = putVarint(b, i, 1840)
 	}
-	if x.Warm {
-		i = putBool(b, i, x.Warm)
+	if x.FromTemplate {
+		i = putBool(b, i, x.FromTemplate)
 		i = putVarint(b, i, 1440)
 	}
 	if len(x.MemoryMessage) > 0 {

@@ -124,6 +124,13 @@ Machine = Literal[
     "MACHINE_Q35",
 ]
 
+# TemplateUse defines whether a VM may start from a template: a booted kernel that the VMs of a host share.
+TemplateUse = Literal[
+    "TEMPLATE_USE_UNSPECIFIED",
+    "TEMPLATE_USE_AUTO",
+    "TEMPLATE_USE_OFF",
+]
+
 # RestartPolicy defines when a VM that has ended is restarted.
 RestartPolicy = Literal[
     "RESTART_POLICY_UNSPECIFIED",
@@ -1165,9 +1172,8 @@ class VMSpec(TypedDict, total=False):
     devices: list[DeviceRequest]
     # The type of machine that QEMU emulates. Only with image or boot.
     machine: Machine
-    # Save the state of the first boot, and start the VM from it later. Only with boot,
-    # without writable disks, volumes, shares and devices.
-    warm: bool
+    # Whether the VM may start from a template. Only container images under QEMU have templates.
+    template: TemplateUse
     # When Blixard starts the VM again after its end.
     restartPolicy: RestartPolicy
     # Where the VM runs after the loss of its host.
@@ -2394,8 +2400,8 @@ class VMStatus(TypedDict, total=False):
     readyGeneration: int
     # The VM restarts as soon as its newest generation is ready.
     restartPending: bool
-    # The VM was started from its saved first boot.
-    warm: bool
+    # The VM was started from a template, without a boot.
+    fromTemplate: bool
     # Why the guest does not have the memory of the spec; empty: it has.
     memoryMessage: str
     # The memory of the running guest is being changed.

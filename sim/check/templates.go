@@ -1,0 +1,52 @@
+package check
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// templateChecker checks that a guest starts only from a template with its kernel and its machine, and only if its
+// spec allows that. A host keeps a limited number of templates.
+type templateChecker struct{}
+
+const (
+	ownTemplate  = "a guest starts from a template that suits it"
+	fewTemplates = "a host keeps few templates"
+)
+
+func (ck *templateChecker) subscribe(w *env) {
+	on(w, func(e world.TemplateSaved) {
+		if n := len(e.Machine.Templates); n == 0 || n > w.MaxTemplates() {
+			w.FailRun(fewTemplates, "%s keeps %d templates", e.Machine.Name, n)
+		}
+	})
+	on(w, func(e world.TemplateLoaded) {
+		w.checks["templates"]++
+		a := e.Guest.Dir.TemplateStart.Assignment
+		if has, needs := describeMachine(e.Template.Origin), describeMachine(a); has != needs {
+			w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
+		}
+		if s := a.Spec; s.Template == logv1.TemplateUse_TEMPLATE_USE_OFF || len(s.Shares)+len(s.Devices) > 0 || s.GetImage().GetProgram() == nil {
+			w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
+		}
+	})
+}
+
+func describeMachine(a *logv1.Assignment) string {
+	s, i := a.Spec, a.Spec.GetImage()
+	return fmt.Sprintf("kernel %.8s, initrd %.8s, arguments %q, %d vCPUs, %d MiB, %d disks and %d interfaces",
+		i.GetKernel().GetDigest(), i.GetInitrd().GetDigest(), i.GetCmdline(), s.Vcpus, s.MemoryMib, len(i.GetDisks())+len(s.Volumes), len(a.Interfaces))
+}
+
+// templateMismatch describes a wrong status or a missing identity after a start from a template, or returns "".
+func templateMismatch(vm *logv1.VM, g *world.Guest) string {
+	switch {
+	case vm.GetStatus().GetFromTemplate() != g.FromTemplate:
+		return fmt.Sprintf("is reported to have started from a template: %t, and has: %t", vm.Status.FromTemplate, g.FromTemplate)
+	case g.NeedsIdentity && !vm.Paused:
+		return "has started from a template, and has no identity"
+	}
+	return ""
+}

@@ -1,0 +1,141 @@
+package qemu
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/network"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/templates"
+)
+
+func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
+	m := Machine{Program: filepath.Join(t.TempDir(), "qemu"), Version: "7.2", TSCKHz: 2_000_000}
+	os.WriteFile(m.Program, nil, 0o700)
+	b := driver.Boot{VCPUs: 1, MemoryMiB: 128, Image: &logv1.Image{}, Disks: make([]storage.Disk, 1), NICs: make([]network.NIC, 1)}
+	name := func() string {
+		r, ok := m.TemplateFor(b, nil)
+		if !ok {
+			t.Fatal("no template")
+		}
+		return r.Name
+	}
+	first := name()
+	b.Name, b.Instance.UID, b.Token, b.Kernel, b.Dir.Run, m.TSCKHz = "web", "1-2", "token", "/kernel", "/run", 2_000_010
+	b.Disks[0], b.NICs[0].MAC = storage.Disk{Name: "root", Path: "/image", ReadOnly: true, Bytes: 512}, "02:01:02:03:04:05"
+	if name() != first {
+		t.Error("another VM has another template")
+	}
+	for what, change := range map[string]func(){
+		"kernel":    func() { b.Image.Kernel = &logv1.Artifact{Digest: "k"} },
+		"initrd":    func() { b.Image.Initrd = &logv1.Artifact{Digest: "i"} },
+		"version":   func() { m.Version = "7.2.1" },
+		"program":   func() { os.WriteFile(m.Program, []byte("new"), 0o700) },
+		"KVM":       func() { m.KVM = true },
+		"vCPUs":     func() { b.VCPUs++ },
+		"memory":    func() { b.MemoryMiB++ },
+		"disk":      func() { b.Disks = append(b.Disks, storage.Disk{}) },
+		"interface": func() { b.NICs = append(b.NICs, network.NIC{}) },
+		"tap":       func() { b.NICs[0].Tap = "tap7" },
+		"MTU":       func() { b.NICs[0].GuestConfig.Network = "default" },
+	} {
+		before := name()
+		if change(); name() == before {
+			t.Errorf("the name does not depend on the %s", what)
+		}
+	}
+}
+
+func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
+	program, version, err := driver.FindProgram(t.Context(), "qemu-system-x86_64")
+	if err != nil {
+		t.Skip(err)
+	}
+	log, m := slog.New(slog.DiscardHandler), Machine{Program: program, Version: version}
+	b := driver.Boot{VCPUs: 1, MemoryMiB: 4}
+	content := bytes.Repeat([]byte{0xaa}, 5<<20)
+	isIntact := func(path string) bool {
+		now, _ := os.ReadFile(path)
+		return bytes.HasPrefix(now, content)
+	}
+	plain := filepath.Join(t.TempDir(), "memory")
+	os.WriteFile(plain, content, 0o600)
+	if inflateBalloon(t, program, plain, m.fileMemoryArgs(b, shim.InheritedFD, "share=off")); isIntact(plain) {
+		t.Fatal("the attack has not changed an unprotected file, so this test proves nothing")
+	}
+
+	recipe, _ := m.TemplateFor(b, nil)
+	recipe.Boot = func(_ context.Context, memory *os.File) ([]byte, error) {
+		_, err := memory.Write(content)
+		return nil, err
+	}
+	store := templates.NewStore(t.TempDir(), log)
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { store.Run(t.Context(), func() map[string]bool { return nil }) })
+	var open *templates.Template
+	for end := time.Now().Add(2 * time.Minute); open == nil; time.Sleep(10 * time.Millisecond) {
+		if open = store.Open(t.Context(), recipe); time.Now().After(end) {
+			t.Fatal("the template was not created")
+		}
+	}
+	defer open.Close()
+	if inflateBalloon(t, program, open.Memory.Path, m.templateMemoryArgs(b)); !isIntact(open.Memory.Path) {
+		t.Errorf("a balloon has changed the template under QEMU %s", version)
+	}
+}
+
+// inflateBalloon plays a driver that gives away a page that is in use. QEMU's test protocol reads and writes
+// the guest's memory. For the registers, see Virtio 1.2, section 4.2.4.
+func inflateBalloon(t *testing.T, program, memory string, args []string) {
+	f, err := os.Open(memory)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	cmd := exec.Command(program, slices.Concat(args, strings.Fields(
+		"-M microvm -accel tcg -S -nodefaults -display none -qtest stdio -qtest-log none -device virtio-balloon-device,bus=virtio-mmio-bus.0"))...)
+	cmd.ExtraFiles, cmd.Stderr = append(make([]*os.File, shim.InheritedFD-3), f), t.Output()
+	in, _ := cmd.StdinPipe()
+	out, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer cmd.Process.Kill()
+	lines := bufio.NewScanner(out)
+	send := func(words ...any) string {
+		if fmt.Fprintln(in, words...); !lines.Scan() || !strings.HasPrefix(lines.Text(), "OK") {
+			t.Fatalf("%v: %q", words, lines.Text())
+		}
+		return lines.Text()
+	}
+	const device, queue, list, victim = 0xfeb00000, 0x200000, 0x210000, 0x300000
+	send("memset", queue, 8192, 0)
+	for _, write := range [][2]int{
+		{device + 0x28, 4096}, {device + 0x38, 8}, {device + 0x3c, 4096}, {device + 0x40, queue >> 12}, {device + 0x70, 7}, // a queue of 8 entries
+		{list, victim >> 12}, {queue, list}, {queue + 8, 4}, {queue + 8*16, 1 << 16}, // one request with one page
+		{device + 0x50, 0},
+	} {
+		send("writel", write[0], write[1])
+	}
+	for tries := 0; !strings.HasSuffix(send("readw", queue+4096+2), "1"); tries++ {
+		if tries > 10000 {
+			t.Fatal("QEMU has not taken the request")
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package guestconn
+
+import (
+	"context"
+	"crypto/rand"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// SendIdentity passes driver.IdentityFile to a guest from a template, with the time and a fresh seed, and deletes the file.
+// The call may be repeated. commit is called when the agent has responded: after it, the guest may run its program.
+func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() error) error {
+	file := filepath.Join(run, driver.IdentityFile)
+	identity, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	return a.WithConn(ctx, run, func(c *agent.Client) error {
+		if err := c.SetIdentity(ctx, nil, agent.Restored{}); err != nil {
+			return err
+		}
+		if err := commit(); err != nil {
+			return err
+		}
+		r := agent.Restored{Seed: make([]byte, seedSize), UnixNS: time.Now().UnixNano()}
+		rand.Read(r.Seed)
+		if err := c.SetIdentity(ctx, identity, r); err != nil {
+			return err
+		}
+		return os.Remove(file)
+	})
+}
+
+// ConnectEarly connects to the port of a guest whose memory is not loaded yet. The connection sends nothing
+// until loaded is closed.
+func (a *Agents) ConnectEarly(ctx context.Context, run string, loaded <-chan struct{}) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if old := a.conns[run]; old != nil {
+		old.Close()
+	}
+	port, err := dialAgent(ctx, run)
+	if err == nil {
+		a.addConn(run, delayedPort{port, loaded})
+	}
+	return err
+}
+
+type delayedPort struct {
+	io.ReadWriteCloser
+	begin <-chan struct{}
+}
+
+func (p delayedPort) Write(b []byte) (int, error) {
+	<-p.begin
+	return p.ReadWriteCloser.Write(b)
+}

@@ -1,0 +1,70 @@
+package templates
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+func newTestStore(t *testing.T, sealed bool) (*Store, Recipe) {
+	s := NewStore(t.TempDir(), slog.New(slog.DiscardHandler))
+	t.Cleanup(func() { s.unloadAll(nil) })
+	r := Recipe{Name: strings.Repeat("a", 32), Sealed: sealed, Boot: func(_ context.Context, memory *os.File) ([]byte, error) {
+		_, err := memory.WriteString("memory")
+		return []byte("state"), errors.Join(err, memory.Truncate(1<<20))
+	}}
+	if err := s.create(t.Context(), r); err != nil {
+		t.Fatal(err)
+	}
+	return s, r
+}
+
+func TestOpenTemplateSurvivesItsDeletion(t *testing.T) {
+	for _, sealed := range []bool{false, true} {
+		s, r := newTestStore(t, sealed)
+		open := s.Open(t.Context(), r)
+		defer open.Close()
+		os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Unix(1, 0))
+		s.deleteUnused()
+		if s.Open(t.Context(), r) != nil || s.Open(t.Context(), r) != nil || len(s.wanted) != 1 {
+			t.Errorf("an unused template was kept, or ordered %d times", len(s.wanted))
+		}
+		if memory, err := os.ReadFile(open.Memory.Path); !bytes.HasPrefix(memory, []byte("memory")) || string(open.State) != "state" {
+			t.Errorf("memory %.10q, state %q: %v", memory, open.State, err)
+		}
+	}
+}
+
+func TestDamagedTemplateIsReplaced(t *testing.T) {
+	for _, at := range []int64{0, 1 << 19, 1 << 20, 1<<20 + 6, 1 << 21} {
+		s, r := newTestStore(t, true)
+		os.Chmod(s.pathOf(r.Name), 0o600)
+		f, _ := os.OpenFile(s.pathOf(r.Name), os.O_WRONLY, 0)
+		f.WriteAt([]byte("x"), at)
+		f.Close()
+		if s.Open(t.Context(), r) != nil {
+			t.Fatalf("a change at %d was not noticed", at)
+		}
+		if err := s.create(t.Context(), <-s.wanted); err != nil || s.Open(t.Context(), r) == nil {
+			t.Errorf("no new template: %v", err)
+		}
+	}
+}
+
+func TestInterruptedCreationLeavesNoFile(t *testing.T) {
+	s, r := newTestStore(t, false)
+	if s.Discard(r.Name); s.Open(t.Context(), r) != nil || len(s.wanted) != 0 {
+		t.Error("a discarded template is used, or created again at once")
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // the guest ignores this, so the write of the file fails
+	err := s.create(ctx, r)
+	if left, _ := os.ReadDir(s.dir); err == nil || len(left) != 1 { // the lock
+		t.Errorf("error %v, files %v", err, left)
+	}
+}

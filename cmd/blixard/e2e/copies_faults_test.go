@@ -134,6 +134,7 @@ func startDatabase(t *testing.T, random *rand.Rand) *database {
 		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
 		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")
 	d.query("create table if not exists records (id bigint primary key, body text unique); create table if not exists ballast (body text)")
+	d.restartFromTemplate("db")
 
 	var background sync.WaitGroup
 	t.Cleanup(background.Wait)

@@ -164,7 +164,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
+	"on_update", "prebuild", "health", "networks", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
 }
 
 func TestDiskMatrix(t *testing.T) {

@@ -56,7 +56,7 @@ get() { timeout 10 bash -c "exec 3<>/dev/tcp/127.0.0.1/$1 && printf 'GET / HTTP/
 
 // engine is Docker or Blixard, with the name docker.
 type engine struct {
-	t       *testing.T
+	t       testing.TB
 	env     []string
 	wrapper []string // a command that execs the shell of a case
 	// These scripts list the names of containers and volumes, and store the archive $1 as the image $2.
@@ -68,7 +68,7 @@ type engine struct {
 }
 
 // newEngine returns an engine that runs a program. serve starts a server that the engine can reach, and returns its address.
-func newEngine(t *testing.T, program string, serve func(http.Handler) string) *engine {
+func newEngine(t testing.TB, program string, serve func(http.Handler) string) *engine {
 	dir := t.TempDir()
 	orPanic(0, os.Symlink(program, dir+"/docker"))
 	r := &Registry{t: t}
@@ -88,7 +88,7 @@ func newEngine(t *testing.T, program string, serve func(http.Handler) string) *e
 	return e
 }
 
-func newBlixardEngine(t *testing.T) *engine {
+func newBlixardEngine(t testing.TB) *engine {
 	e := newEngine(t, filepath.Join(bin, "blixard"), func(h http.Handler) string {
 		server := httptest.NewServer(h)
 		t.Cleanup(server.Close)
@@ -101,7 +101,7 @@ func newBlixardEngine(t *testing.T) *engine {
 }
 
 // startDockerEngine runs Docker's engine until the test ends. The engine has its own directories and network namespace.
-func startDockerEngine(t *testing.T) *engine {
+func startDockerEngine(t testing.TB) *engine {
 	if _, err := exec.LookPath("dockerd"); err != nil {
 		t.Skip("there is no dockerd: 'scripts/setup --slow' installs it")
 	}

@@ -167,8 +167,8 @@ func (l *leaks) runLifecycle(name string, r *rand.Rand, guest bool) {
 	if guest {
 		args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--disk", "name=data,size=16", "--on-host-loss", "replace", "--stop-grace", "500ms"}
 		switch r.IntN(3) {
-		case 0: // with a saved boot
-			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--warm", "--stop-grace", "500ms"}
+		case 0: // without a disk
+			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--stop-grace", "500ms"}
 		case 1: // with a volume and a host port
 			l.tryCommand("create volume", "--no-wait", "volume", "create", "data-"+name, "--size", "16")
 			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--volume", "data-" + name, "-p", fmt.Sprintf("127.0.0.1:%d:7", 20000+r.IntN(10000)), "--stop-grace", "500ms"}

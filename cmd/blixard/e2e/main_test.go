@@ -57,6 +57,7 @@ func TestMain(m *testing.M) {
 			}
 		}
 		bin = dir
+		os.Setenv("BLIXARD_TEMPLATES", filepath.Join(dir, "templates")) // one boot for all clusters
 		os.Setenv("BLIXARD_CONTEXT_DIR", filepath.Join(dir, "contexts"))
 		os.Unsetenv("BLIXARD_CONTEXT")
 		os.Unsetenv("BLIXARD_TOKEN")

@@ -102,7 +102,7 @@ func TestOverlayReachesResumedGuests(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startRootless(t, 1)
-	o.run(o.Node(1), "db", "--warm")
+	o.run(o.Node(1), "db")
 	o.guestReaches("db", "tcp4", "db:7")
 	o.Must("snapshot", "create", "db", "saved")
 	o.Must("vm", "clone", "--memory", "saved", "copy")

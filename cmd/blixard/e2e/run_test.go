@@ -117,6 +117,7 @@ func TestRunCommandsOfReadme(t *testing.T) {
 	c, registry := newMachine(t)
 	checkShell(c, registry.Image("debian:12"))
 	checkWebServer(c, registry.Image("nginx"))
+	checkOwnIdentities(c, registry.Image("debian:12"))
 	c.expectOutput(`^42\n$`, "run", "--rm", "-v", "data:/data", registry.Image("python:3.13"), "python", "-c", "print(6*7)")
 	c.expectOutput(`^$`, "ps", "-aq")
 	c.expectOutput(`^data\n$`, "volume", "list", "-o", "name")
@@ -301,38 +302,4 @@ func TestPidsLimitAllowsOneProcessAndSystemd(t *testing.T) {
 		return nil
 	})
 	c.expectOutput(`^0::/program/main/`, "exec", "many", "cat", "/proc/1/cgroup")
-}
-
-// BenchmarkRun measures 'blixard run --rm IMAGE true'. A second run measures the parts: its program
-// prints the times at which the agent took its steps.
-func BenchmarkRun(b *testing.B) {
-	c, registry := newMachine(b)
-	image := registry.Image("debian:12")
-	c.Must("run", "--rm", image, "true")
-	sums := map[string]time.Duration{}
-	for b.Loop() {
-		c.Must("run", "--rm", image, "true")
-		b.StopTimer()
-		last := time.Now()
-		lap := func(part string, end time.Time) { sums[part], last = sums[part]+end.Sub(last), end }
-		c.Must("--no-wait", "run", "-d", "--name", "parts", image, "cat", "/dev/kmsg")
-		lap("1-place", time.Now())
-		c.Must("start", "parts")
-		lap("2-prepare", time.Now())
-		logs, steps := c.openScreen("logs", "-f", "parts"), map[string]time.Duration{}
-		for steps["program started"] == 0 {
-			m := logs.expect("", `(\d+),-;blixard-guest: ([a-z ]+)\r`)
-			steps[m[2]] = orPanic(time.ParseDuration(m[1] + "us"))
-		}
-		zero := time.Now().Add(-steps["program started"])
-		lap("3-boot", zero.Add(steps["agent started"]))
-		lap("4-modules", zero.Add(steps["modules loaded"]))
-		lap("5-mounts", zero.Add(steps["image mounted"]))
-		lap("6-launch", zero.Add(steps["program started"]))
-		c.Must("rm", "-f", "parts")
-		b.StartTimer()
-	}
-	for part, sum := range sums {
-		b.ReportMetric(sum.Seconds()/float64(b.N), part+"-s")
-	}
 }

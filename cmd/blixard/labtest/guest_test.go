@@ -24,6 +24,45 @@ func testRun(m machine) {
 	m.expect("registered as rtc0", "blixard exec web dmesg | grep rtc_cmos")
 }
 
+// VMs start from a template under KVM, each with its own identity. A balloon leaves the template intact, and a snapshot does not need it.
+func testTemplate(m machine) {
+	const (
+		run      = "blixard run -d -m 256m --stop-grace 1s --hypervisor qemu --name "
+		bootID   = " cat /proc/sys/kernel/random/boot_id"
+		checksum = "cksum </proc/%s/fd/63"
+	)
+	m.ensureImage()
+	m.run(run + "first busybox:1 sleep 1000000")
+	defer m.run("blixard rm -f first")
+	m.restartFromTemplate("first")
+	others := m.run(listGuests)
+	m.run(run + "second -p 8081:80 busybox:1 sh -c 'hostname >/index.html; exec httpd -f'")
+	defer m.run("blixard rm -f second")
+	m.expect(fromTemplate, "blixard vm get second")
+	m.await("^second$", fetch("127.0.0.1", 8081))
+	pid, id := m.newGuest(others), m.run("blixard exec second"+bootID)
+	if m.run("blixard exec first"+bootID) == id {
+		m.t.Error("two VMs have the same boot id")
+	}
+	m.record("own memory of a VM from a template", m.run(`awk '/^Anonymous/ {print int($2 / 1024), "MiB"}' /proc/`+pid+"/smaps_rollup"))
+
+	before := m.run(fmt.Sprintf(checksum, pid))
+	m.run("blixard vm resize second --memory 240MiB; blixard vm resize second --memory 256MiB")
+	m.expect("^"+before+"$", fmt.Sprintf(checksum, pid))
+	m.run("blixard snapshot create first saved; rm /var/lib/blixard/host/templates/*")
+	defer m.run("blixard snapshot delete -y saved")
+	m.expect("^"+m.run("blixard exec first"+bootID)+"$", "blixard snapshot restore -y saved; blixard exec first"+bootID)
+}
+
+const fromTemplate = "Started from a template"
+
+// restartFromTemplate restarts a VM until it has started from a template.
+func (m machine) restartFromTemplate(vm string) {
+	m.t.Helper()
+	m.await("", "ls /var/lib/blixard/host/templates/*")
+	m.await("", fmt.Sprintf("blixard exec %s true; blixard vm get %[1]s | grep '%s' || { blixard vm restart %[1]s; false; }", vm, fromTemplate))
+}
+
 // newGuest returns the only process that listGuests prints now, and did not print earlier.
 func (m machine) newGuest(earlier string) string {
 	m.t.Helper()
@@ -39,7 +78,7 @@ func (m machine) newGuest(earlier string) string {
 func testMemoryLimit(m machine) {
 	m.ensureImage()
 	others := m.run(listGuests)
-	m.run("blixard run -d --name greedy -m 256m --stop-grace 1s busybox:1 sleep 1000000")
+	m.run("blixard run -d --name greedy --template off -m 256m --stop-grace 1s busybox:1 sleep 1000000")
 	defer m.run("blixard rm -f greedy")
 	m.await("", "blixard exec greedy true")
 	cgroup := m.run("sed -n 's|^0::|/sys/fs/cgroup|p' /proc/" + m.newGuest(others) + "/cgroup")
@@ -62,6 +101,7 @@ func testAgent(m machine) {
 // A write that a guest has synced survives a power cut of its host, in the writable layer and in a volume.
 func testPowerCut(m machine) {
 	vms, text := m.ensureVMs(), time.Now().Format(time.RFC3339)
+	m.restartFromTemplate("qemu")
 	m.cutPowerAfter(func() {
 		for _, vm := range vms {
 			m.run(fmt.Sprintf("blixard exec %s sh -c 'for f in /synced /data/synced; do echo %s | dd of=$f conv=fsync; done'", vm, text))

@@ -18,6 +18,7 @@ func TestMachines(t *testing.T) {
 		{"settings", testSettings},
 		{"first-start", testPowerCutAfterFirstStart},
 		{"run", testRun},
+		{"template", testTemplate},
 		{"doctor", testDoctor},
 		{"memory-limit", testMemoryLimit},
 		{"slow-qemu", testSlowQEMU},

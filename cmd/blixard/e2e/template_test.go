@@ -1,0 +1,193 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+func (c *Cluster) isFromTemplate(name string) bool {
+	return strings.Contains(c.Must("vm", "get", name), "Started from a template")
+}
+
+// restartFromTemplate restarts a VM until it has started from a template.
+func (c *Cluster) restartFromTemplate(name string) {
+	c.t.Helper()
+	c.Eventually(bootTimeout, name+" starts from a template", func() error {
+		if c.Must("exec", name, "true"); c.isFromTemplate(name) {
+			return nil
+		}
+		time.Sleep(time.Second)
+		c.Must("vm", "restart", name)
+		return errors.New("the VM has booted")
+	})
+}
+
+// runIdle starts a VM that stops at once when asked.
+func (c *Cluster) runIdle(name, image string, flags ...string) {
+	c.t.Helper()
+	c.Must(append(append([]string{"run", "-d", "--name", name}, flags...), image, "sh", "-c", "trap 'exit 7' TERM; echo started >>/starts; sleep 9999 & wait")...)
+}
+
+// ownTemplates keeps the templates of each node in its data directory.
+func ownTemplates(o *options) {
+	o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_TEMPLATES=") }
+}
+
+func templatesOf(n *Node) []string {
+	return orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "templates", "*.template")))
+}
+
+// checkOwnIdentities fails without the reseed, because the boot id has the first random bytes of a guest.
+func checkOwnIdentities(c *Cluster, image string) {
+	const script = `date +%s; cat /proc/sys/kernel/random/boot_id /sys/class/net/eth0/address; hostname; hostname -i; od -An -N8 -tx8 /dev/urandom`
+	seen := map[string]bool{}
+	for _, name := range []string{"a", "b", "c"} {
+		c.runIdle(name, image)
+		c.restartFromTemplate(name)
+		before := time.Now().Unix()
+		values := strings.Fields(c.Must("exec", name, "sh", "-c", script))
+		if now := orPanic(strconv.ParseInt(values[0], 10, 64)); now < before-60 || len(values) != 6 {
+			c.t.Errorf("at %d, %s has %q", before, name, values)
+		}
+		for _, v := range values[1:] {
+			if seen[v] {
+				c.t.Errorf("two VMs have %s", v)
+			}
+			seen[v] = true
+		}
+	}
+	c.expectOutput(`^root 1 \d+ write back\nlayer 0 41943040 write back\n`, "exec", "a", "sh", "-c",
+		`for d in /sys/block/vd*; do echo $(cat $d/serial) $(cat $d/ro $d/size $d/queue/write_cache); done`)
+	c.Must("stop", "a")
+	c.expectOutput(`^7\n$`, "wait", "a")
+	c.Must("rm", "-f", "a", "b", "c")
+}
+
+func TestOneTemplateServesAllImages(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	registry, c := startRegistry(t), upForImages(t, 1, ownTemplates)
+	const secret = "a-value-for-one-vm"
+	c.RunInput(secret, "secret", "create", "key", "-")
+	c.Must("network", "create", "second", "10.253.43.0/24")
+	flags := []string{"--secret", "key", "-e", "KEY=" + secret, "--network", "default", "--network", "second"}
+	c.runIdle(secret, registry.Image("debian:12"), flags...)
+	c.restartFromTemplate(secret)
+	c.Node(1).Kill()
+	c.Node(1).Start().Await()
+	c.AwaitReady()
+	c.runIdle("systemd", registry.Image("systemd"), append(flags, "--entrypoint", "")...)
+	c.runIdle("off", registry.Image("debian:12"), append(flags, "--template", "off")...)
+	files := templatesOf(c.Node(1))
+	if !c.isFromTemplate(secret) || !c.isFromTemplate("systemd") || c.isFromTemplate("off") || len(files) != 1 {
+		t.Fatalf("with the templates %q:\n%s", files, c.Must("vm", "list", "-o", "yaml"))
+	}
+	if _, err := runTool("grep", "-qaF", secret, files[0]); err == nil {
+		t.Error("the template has a value of a VM")
+	}
+	c.expectOutput(`(?s)^`+secret+`.*refused.*refused.*second.*refused`, "exec", "systemd", "bash", "-c",
+		`cat /run/secrets/key; for n in default second; do (: </dev/tcp/`+secret+`.$n.blixard.internal/1) 2>&1; done; true`)
+	newID := func() string {
+		return c.Must("exec", "systemd", "sh", "-c", "rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup --print")
+	}
+	first := newID()
+	if c.Must("vm", "restart", "systemd"); newID() == first {
+		t.Error("two starts have drawn the machine id", first)
+	}
+}
+
+func TestVMFromTemplateIsSavedAndMovedWithoutIt(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	registry, c := startRegistry(t), upForImages(t, 2, ownTemplates)
+	c.runIdle("a", registry.Image("debian:12"), "-m", "128m", "--size", "64m", "--copies", "1")
+	c.restartFromTemplate("a")
+	source := c.HostOf("a")
+	orPanic(0, os.Remove(templatesOf(source)[0]))
+	c.Must("exec", "a", "sh", "-c", "echo memory >/dev/shm/file; echo disk >/file")
+	check := func(name string) {
+		t.Helper()
+		c.expectOutput(`^memory\ndisk\n$`, "exec", name, "sh", "-c", "sync; echo 3 >/proc/sys/vm/drop_caches; cat /dev/shm/file /file")
+	}
+	c.Must("snapshot", "create", "a", "saved")
+	c.Must("vm", "clone", "--memory", "saved", "clone")
+	check("clone")
+	c.Must("vm", "migrate", "a")
+	if check("a"); c.HostOf("a") == source || len(templatesOf(c.HostOf("a"))) > 0 {
+		t.Error("the VM has not moved to a host without a template")
+	}
+}
+
+// The guest has negotiated its write cache with a placeholder.
+func TestSyncedWritesOfVMFromTemplateSurvivePowerCut(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	d := startMachines(t, nil, "debian:12")
+	d.Must("node", "cordon", d.third.Name)
+	d.runIdle("db", "debian:12", "--copies", "1", "-v", "data:/data", "--restart", "always")
+	d.restartFromTemplate("db")
+	host := d.HostOf("db")
+	d.Must("exec", "db", "sh", "-c", "for f in /synced /data/synced; do echo kept | dd of=$f conv=fsync; done")
+	d.cutPower(host)
+	d.powerOn(host)
+	d.poll("the VM runs again", func() error {
+		if r := d.Run("exec", "db", "true"); r.code != 0 {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	d.expectOutput(`^kept\nkept\n$`, "exec", "db", "cat", "/synced", "/data/synced")
+}
+
+// The daemon is killed in both parts of a start, and then QEMU rejects the template. The program runs once each time.
+func TestStartFromTemplateSurvivesFaults(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	registry, c := startRegistry(t), upForImages(t, 1, ownTemplates)
+	n := c.Node(1)
+	c.runIdle("a", registry.Image("debian:12"), "-m", "128m")
+	c.restartFromTemplate("a")
+	start := func(fault func()) {
+		t.Helper()
+		c.Must("exec", "a", "rm", "/starts")
+		c.Must("stop", "a")
+		fault()
+		n.Start().Await()
+		c.AwaitReady()
+		c.Must("vm", "start", "a")
+		c.expectOutput(`^started\n$`, "exec", "a", "sh", "-c", "until test -s /starts; do sleep 0.1; done; cat /starts")
+	}
+	record := orPanic(filepath.Glob(n.DataDir + "/host/vms/*/instance.json"))[0]
+	for _, loading := range []bool{false, true} {
+		start(func() {
+			go c.Run("--no-wait", "vm", "start", "a")
+			for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
+				if len(n.RunningVMs()) > 0 && (loading || !strings.Contains(string(orPanic(os.ReadFile(record))), `"loading"`)) {
+					break
+				}
+			}
+			n.Kill()
+		})
+		t.Logf("killed with loading=%t: from the template: %t", loading, c.isFromTemplate("a"))
+	}
+	own := templatesOf(n)[0]
+	c.runIdle("other", registry.Image("debian:12"), "-m", "192m")
+	c.restartFromTemplate("other")
+	start(func() {
+		n.Stop()
+		for _, file := range templatesOf(n) {
+			orPanic(0, os.Rename(file, own))
+		}
+	})
+	if c.isFromTemplate("a") || fileExists(own) {
+		t.Error("the template of another machine was used or kept")
+	}
+}

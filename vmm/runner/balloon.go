@@ -10,9 +10,12 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 )
 
-// balloonWait is how long a Balloon action waits for the guest to reach the size. The next Balloon
-// action sees later progress.
-const balloonWait = 2 * time.Second
+// A Balloon action waits until the guest has its size, or has made no progress for balloonStall, and at most
+// for balloonWait. The next Balloon action sees later progress.
+const (
+	balloonStall = 2 * time.Second
+	balloonWait  = 10 * time.Second
+)
 
 func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 	v.checkExit()
@@ -34,24 +37,28 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 	if want == 0 {
 		return errors.New("the VM's memory size is not known")
 	}
-	callCtx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, balloonWait+driver.RequestTimeout)
 	defer cancel()
 	if err := s.SetGuestMemory(callCtx, want, boot); err != nil {
 		return fmt.Errorf("set the balloon target to %d MiB: %w", want, err)
 	}
-	for end := time.Now().Add(balloonWait); ; time.Sleep(20 * time.Millisecond) {
+	begin := time.Now()
+	for previous, changed := uint64(0), begin; ; time.Sleep(20 * time.Millisecond) {
 		actual, err := s.GuestMemory(callCtx, boot)
 		if err != nil {
 			return fmt.Errorf("read the size of the balloon: %w", err)
 		}
-		if late := time.Now().After(end); actual == want || late {
+		if actual != previous {
+			previous, changed = actual, time.Now()
+		}
+		if late := time.Since(changed) > balloonStall || time.Since(begin) > balloonWait; actual == want || late {
 			if v.rec.MemoryMiB != actual {
 				v.rec.MemoryMiB = actual
 				v.saveRecord()
 			}
 			if late && actual != want {
 				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: "+
-					"the guest uses the rest, or has no balloon driver; Blixard asks again", actual, balloonWait/time.Second, want)
+					"the guest uses the rest, or has no balloon driver; Blixard asks again", actual, time.Since(begin)/time.Second, want)
 			}
 			return nil
 		}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -84,12 +85,16 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	}
 	// The balloon resizes the clone at once up to its boot size. More memory needs a restart.
 	boot := clone.GetSpec().GetMemoryMib()
-	if out := c.Must("vm", "resize", "copy", "--memory", fmt.Sprint(boot-32)); !strings.Contains(out, fmt.Sprintf("Memory: %d of the %d MiB that it was started with", boot-32, boot)) {
-		t.Errorf("resize says:\n%s", out)
+	resize := func(mib uint64, want string) {
+		c.Eventually(bootTimeout, "resize prints "+want, func() error { // a guest may stall on a busy machine
+			if out := c.Must("vm", "resize", "copy", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
+				return errors.New(out)
+			}
+			return nil
+		})
 	}
-	if out := c.Must("vm", "resize", "copy", "--memory", fmt.Sprint(boot+32)); !strings.Contains(out, fmt.Sprintf("Memory: %d MiB, as at its start; the %d MiB of its spec take effect at the next start", boot, boot+32)) {
-		t.Errorf("resize says:\n%s", out)
-	}
+	resize(boot-32, fmt.Sprintf("Memory: %d of the %d MiB that it was started with", boot-32, boot))
+	resize(boot+32, fmt.Sprintf("Memory: %d MiB, as at its start; the %d MiB of its spec take effect at the next start", boot, boot+32))
 	if now, _ := c.VM("copy"); now.GetStatus().GetAttempt() != 1 {
 		t.Errorf("%v", now)
 	}

@@ -107,7 +107,7 @@ func parseUsers(text string) (*Users, error) {
 	return u, nil
 }
 
-// Last returns the user that VMs get last.
+// Last returns the user that a VM gets only when no other is free.
 func (u *Users) Last() shim.User { return shim.User{UID: u.last, GID: u.gid, Groups: u.kvmGroup} }
 
 // Assign returns a VM's user. The VM keeps its previous user if that is in the range, and
@@ -138,7 +138,7 @@ func (u *Users) pickID() (uint32, error) {
 	for scanned := false; ; scanned = true {
 		if u.mayOwnFiles != nil {
 			for id := u.first; id <= u.last; id++ {
-				if used[id] == 0 && !u.mayOwnFiles[id] {
+				if used[id] == 0 && !u.mayOwnFiles[id] && (id < u.last || scanned) {
 					u.mayOwnFiles[id] = true
 					return id, nil
 				}

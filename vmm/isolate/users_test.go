@@ -40,3 +40,14 @@ func TestEachVMGetsOwnUser(t *testing.T) {
 		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
 	}
 }
+
+// The host's own processes run as the last user.
+func TestShortLivedVMsNeverGetLastUser(t *testing.T) {
+	u, _ := NewUsers("200-202", t.TempDir())
+	for range 7 {
+		if user, err := u.Assign("a", nil); err != nil || user.UID == u.Last().UID {
+			t.Fatalf("got %+v: %v", user, err)
+		}
+		u.Release("a")
+	}
+}

@@ -47,14 +47,14 @@ func templatesOf(n *Node) []string {
 
 // checkOwnIdentities fails without the reseed, because the boot id has the first random bytes of a guest.
 func checkOwnIdentities(c *Cluster, image string) {
-	const script = `date +%s; cat /proc/sys/kernel/random/boot_id /sys/class/net/eth0/address; hostname; hostname -i; od -An -N8 -tx8 /dev/urandom`
+	const script = `date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id /sys/class/net/eth0/address; hostname; hostname -i; od -An -N8 -tx8 /dev/urandom`
 	seen := map[string]bool{}
 	for _, name := range []string{"a", "b", "c"} {
 		c.runIdle(name, image)
 		c.restartFromTemplate(name)
 		before := time.Now().Unix()
 		values := strings.Fields(c.Must("exec", name, "sh", "-c", script))
-		if now := orPanic(strconv.ParseInt(values[0], 10, 64)); now < before-60 || len(values) != 6 {
+		if now := orPanic(strconv.ParseInt(values[0], 10, 64)); now < before-60 || len(values) != 7 {
 			c.t.Errorf("at %d, %s has %q", before, name, values)
 		}
 		for _, v := range values[1:] {
@@ -95,13 +95,12 @@ func TestOneTemplateServesAllImages(t *testing.T) {
 	}
 	c.expectOutput(`(?s)^`+secret+`.*refused.*refused.*second.*refused`, "exec", "systemd", "bash", "-c",
 		`cat /run/secrets/key; for n in default second; do (: </dev/tcp/`+secret+`.$n.blixard.internal/1) 2>&1; done; true`)
-	newID := func() string {
-		return c.Must("exec", "systemd", "sh", "-c", "rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup --print")
+	id := c.Must("exec", "systemd", "cat", "/etc/machine-id")
+	if c.runIdle("second", registry.Image("systemd"), append(flags, "--entrypoint", "")...); c.Must("exec", "second", "cat", "/etc/machine-id") == id {
+		t.Error("two VMs have the machine id", id)
 	}
-	first := newID()
-	if c.Must("vm", "restart", "systemd"); newID() == first {
-		t.Error("two starts have drawn the machine id", first)
-	}
+	c.Must("vm", "restart", "systemd")
+	c.expectOutput("^"+id+"$", "exec", "systemd", "cat", "/etc/machine-id")
 }
 
 func TestVMFromTemplateIsSavedAndMovedWithoutIt(t *testing.T) {

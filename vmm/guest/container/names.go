@@ -46,6 +46,21 @@ func (c *Config) writeNames(hostname string, nets []boot.Net) (err error) {
 	return err
 }
 
+// drawMachineID gives a new layer its own machine-id(5). An image that asks for systemd's first boot gets its id from systemd.
+func drawMachineID(used bool) error {
+	const name = "/etc/machine-id"
+	old, err := os.ReadFile(name)
+	if used && (err != nil || len(old) > 0) || strings.HasPrefix(string(old), "uninitialized") { // a power cut may leave it empty
+		return nil
+	}
+	var id [16]byte
+	if _, err := unix.Getrandom(id[:], unix.GRND_INSECURE); err != nil { // a boot must not wait for entropy
+		return os.NewSyscallError("draw a machine id", err)
+	}
+	_ = os.Remove(name) // it may be a link
+	return os.WriteFile(name, fmt.Appendf(nil, "%x\n", id), 0o444)
+}
+
 // hosts returns the content of /etc/hosts. As in Docker, the guest's name has one address, at which others reach the guest.
 // Some servers listen at the address of their host name, and scripts pass them the output of 'hostname -i'.
 func (c *Config) hosts(hostname string, nets []boot.Net) string {

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/templates"
 	"github.com/blixard/blixard/vmm/template"
@@ -28,10 +29,20 @@ var interruptedExit = &vmm.Exit{Code: 1, Reason: driver.Interrupted, Message: "t
 
 // openTemplate returns the template for a start, or nil if the VM must boot.
 func openTemplate(ctx context.Context, v *vm, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
-	if q, ok := d.(*qemu.Driver); ok && template.Suits(a) && v.mustBoot != a.Instance {
-		if recipe, ok := q.Machine().TemplateFor(b, testUser(v.h, q.Machine().Program)); ok {
-			return v.h.templates.Open(ctx, recipe)
+	q, ok := d.(*qemu.Driver)
+	if !ok || !template.Suits(a) || v.mustBoot == a.Instance {
+		return nil
+	}
+	var user *shim.User
+	if v.h.users != nil { // any other process of this user could change a template while it boots
+		own, err := v.h.users.Assign("templates", nil)
+		if err != nil {
+			return nil
 		}
+		user = v.h.withAccess(*own, q.Machine().Program, false)
+	}
+	if recipe, ok := q.Machine().TemplateFor(b, user); ok {
+		return v.h.templates.Open(ctx, recipe)
 	}
 	return nil
 }
@@ -41,7 +52,7 @@ func (v *vm) startFromTemplate(parent context.Context, a vmm.Action, c driver.Co
 	ctx, cancel := v.withCancel(parent, &v.stopStart)
 	defer cancel()
 	err := v.spawnShim(parent, a, c)
-	if err == nil {
+	if v.alive { // also if the shim has not confirmed the start
 		err = v.completeTemplateStart(ctx)
 	}
 	if err == nil || v.alive || !v.rec.Loading || ctx.Err() != nil {
@@ -78,11 +89,12 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	refused := errors.As(err, new(agent.Error)) // the agent then never runs the program
 	v.rec.Loading = v.rec.Loading || refused
 	ended := parent.Err() == nil && v.waitForExit(driver.RequestTimeout)
-	if ended && !v.rec.Loading {
-		return nil // a short program has ended before its guest responded
-	}
-	if connected && (refused || ended || ctx.Err() == context.DeadlineExceeded) { // a busy host causes the other errors
+	crashed := ended && v.rec.Exit != nil && (v.rec.Exit.Reason == driver.Panicked || v.rec.Exit.Reason == driver.Interrupted && !v.wasOOMKilled())
+	if connected && (refused || crashed || ctx.Err() == context.DeadlineExceeded) { // the host causes the other errors
 		v.h.templates.Discard(v.rec.Template)
+	}
+	if ended && !v.rec.Loading {
+		return nil // the program may have run, as a short one that ends before its guest responds
 	}
 	if killErr := v.killInstance(v.h.ctx, v.rec.Instance); killErr != nil {
 		return errors.Join(err, killErr)
@@ -104,7 +116,9 @@ func (v *vm) adoptTemplateStart() {
 		}
 		v.sendReport()
 	case v.alive && v.rec.Template != "" && hostfs.Exists(filepath.Join(v.paths.Run, driver.IdentityFile)):
-		v.h.warnIfError("failed to complete the start of a VM", v.completeTemplateStart(v.h.ctx))
+		ctx, cancel := v.withCancel(v.h.ctx, &v.stopStart)
+		defer cancel()
+		v.h.warnIfError("failed to complete the start of a VM", v.completeTemplateStart(ctx))
 		v.sendReport()
 	}
 }

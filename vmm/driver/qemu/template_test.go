@@ -83,7 +83,7 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 		_, err := memory.Write(content)
 		return nil, err
 	}
-	store := templates.NewStore(t.TempDir(), log)
+	store := templates.NewStore(t.TempDir()+"/templates", log)
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { store.Run(t.Context(), func() map[string]bool { return nil }) })

@@ -9,6 +9,7 @@
 package templates
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -78,7 +79,7 @@ func (s *Store) Open(ctx context.Context, r Recipe) *Template {
 	if !errors.Is(err, os.ErrNotExist) {
 		s.log.Warn("can't use a template", "template", r.Name, "err", err)
 	}
-	if s.unload(r.Name); errors.Is(err, errDamaged) {
+	if s.unload(r.Name); errors.Is(err, errDamaged) || errors.Is(err, unix.EIO) {
 		s.remove(r.Name)
 	}
 	if time.Now().After(s.blocked[r.Name]) {
@@ -91,7 +92,20 @@ func (s *Store) Open(ctx context.Context, r Recipe) *Template {
 	return nil
 }
 
+// checkPrivate fails if another user could replace a template, or read the keys of its kernel.
+func (s *Store) checkPrivate() error {
+	var st unix.Stat_t
+	err := unix.Stat(s.dir, &st)
+	if err == nil && (int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0) {
+		return fmt.Errorf("other users can enter %s: give it to the daemon's user, with mode 700", s.dir)
+	}
+	return err
+}
+
 func (s *Store) open(ctx context.Context, r Recipe) (t *Template, err error) {
+	if err := s.checkPrivate(); err != nil {
+		return nil, err
+	}
 	if err := os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Now()); err != nil {
 		return nil, err
 	}
@@ -206,7 +220,7 @@ func (s *Store) create(ctx context.Context, r Recipe) error {
 
 // lockName waits until no other daemon creates a template. Closing the result releases the lock.
 func (s *Store) lockName(ctx context.Context, name string) (*os.File, error) {
-	if err := durable.MkdirAll(s.dir, 0o700); err != nil {
+	if err := cmp.Or(durable.MkdirAll(s.dir, 0o700), s.checkPrivate()); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(filepath.Join(s.dir, ".lock"), os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)

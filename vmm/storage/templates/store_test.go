@@ -12,7 +12,7 @@ import (
 )
 
 func newTestStore(t *testing.T, sealed bool) (*Store, Recipe) {
-	s := NewStore(t.TempDir(), slog.New(slog.DiscardHandler))
+	s := NewStore(t.TempDir()+"/templates", slog.New(slog.DiscardHandler))
 	t.Cleanup(func() { s.unloadAll(nil) })
 	r := Recipe{Name: strings.Repeat("a", 32), Sealed: sealed, Boot: func(_ context.Context, memory *os.File) ([]byte, error) {
 		_, err := memory.WriteString("memory")
@@ -66,5 +66,12 @@ func TestInterruptedCreationLeavesNoFile(t *testing.T) {
 	err := s.create(ctx, r)
 	if left, _ := os.ReadDir(s.dir); err == nil || len(left) != 1 { // the lock
 		t.Errorf("error %v, files %v", err, left)
+	}
+}
+
+func TestDirectoryOfOtherUsersIsRefused(t *testing.T) {
+	s, r := newTestStore(t, false)
+	if os.Chmod(s.dir, 0o770); s.Open(t.Context(), r) != nil || s.create(t.Context(), r) == nil {
+		t.Error("the directory is used")
 	}
 }

@@ -146,7 +146,7 @@ func TestCloseCancelsBuilds(t *testing.T) {
 func TestTimeoutEndsBuild(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	h.cfg.Timeout = 10 * time.Second
+	h.cfg.Timeout = 25 * time.Second
 	b := h.openBuilder()
 	script, word, started := hangingScript(h.dir)
 	begin := time.Now()
@@ -155,7 +155,7 @@ func TestTimeoutEndsBuild(t *testing.T) {
 	if !fileExists(started) {
 		t.Fatal("it did not get as far as that")
 	}
-	if !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "within 10s") || !strings.Contains(err.Error(), "about to hang") {
+	if !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "within 25s") || !strings.Contains(err.Error(), "about to hang") {
 		t.Error(err)
 	}
 	h.assertClean(b, word)

@@ -364,13 +364,7 @@ func testBalloon(t *testing.T, r rig) {
 		t.Helper()
 		a.Spec.MemoryMib = ask
 		r.clearObservations()
-		err := r.doVerb(vmm.Balloon, i, a)
-		for n := 0; err != nil && n < 5; n++ { // the balloon is slow on a busy machine
-			err = r.doVerb(vmm.Balloon, i, a)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		r.resize(i, a)
 		r.awaitReport(fmt.Sprintf("%d MiB", want), i, func(v vmm.Report) bool { return v.BootMiB == boot && v.MemoryMiB == want })
 	}
 	has(boot-16, boot-16)
@@ -725,12 +719,12 @@ func testNetwork(t *testing.T, r rig) {
 
 // checkEcho checks that the guest's echo service responds.
 func checkEcho(address string) error {
-	c, err := net.DialTimeout("tcp4", address, 3*time.Second)
+	c, err := net.DialTimeout("tcp4", address, waitTimeout)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+	_ = c.SetDeadline(time.Now().Add(waitTimeout))
 	if _, err := c.Write([]byte("hello")); err != nil {
 		return err
 	}

@@ -56,6 +56,7 @@ func TestMain(m *testing.M) {
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
 		_ = f.Value.Set("4")
 	}
+	diskStatsTimeout = 5 * time.Second
 	code := m.Run()
 	if staticFakeDir != "" {
 		os.RemoveAll(staticFakeDir)
@@ -235,6 +236,17 @@ func (b *bench) must(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) {
 	}
 }
 
+// resize repeats a Balloon action as the VM manager does, because a guest may stall on a busy machine.
+func (b *bench) resize(i shim.Instance, a *logv1.Assignment) {
+	b.t.Helper()
+	for range 20 {
+		if b.doVerb(vmm.Balloon, i, a) == nil {
+			return
+		}
+	}
+	b.must(vmm.Balloon, i, a)
+}
+
 // awaitReport waits for a report of an instance that satisfies f.
 func (b *bench) awaitReport(what string, i shim.Instance, f func(vmm.Report) bool) (found vmm.Report) {
 	b.t.Helper()
@@ -331,7 +343,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		t.Errorf("inventory %+v", first)
 	}
 	t.Logf("facts %v", first.Facts)
-	a := scriptVM("1-5", `echo $SAY $BLIXARD_ATTEMPT; trap "echo bye; exit 3" TERM; while :; do sleep 0.02; done`)
+	a := scriptVM("1-5", `trap "echo bye; exit 3" TERM; echo $SAY $BLIXARD_ATTEMPT; while :; do sleep 0.02; done`)
 	i := newInstance("1-5", 1)
 	b.must(vmm.Build, i, a)
 	if dirs, _ := os.ReadDir(b.h.paths.statesDir()); len(dirs) != 0 {

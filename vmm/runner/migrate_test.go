@@ -519,13 +519,7 @@ func TestPausedGuestMigrates(t *testing.T) {
 	less.Spec.MemoryMib -= 16
 	has := func(b guestBench, i shim.Instance) {
 		t.Helper()
-		err := b.doVerb(vmm.Balloon, i, less)
-		for n := 0; err != nil && n < 5; n++ { // the balloon is slow on a busy machine
-			err = b.doVerb(vmm.Balloon, i, less)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		b.resize(i, less)
 		b.awaitReport("less memory", i, func(v vmm.Report) bool { return v.BootMiB == boot && v.MemoryMiB == boot-16 })
 	}
 	has(r.from, r.source)

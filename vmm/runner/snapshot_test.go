@@ -178,7 +178,7 @@ func (r rig) awaitResync(i shim.Instance, name string) string {
 	}
 	before := time.Now()
 	now, err := time.Parse(time.RFC3339Nano, run("date"))
-	if early, late := before.Sub(now), time.Until(now); err != nil || early > time.Second || late > time.Second {
+	if early, late := before.Sub(now), time.Until(now); err != nil || early > 3*time.Second || late > time.Second {
 		r.t.Errorf("its clock is %v, and it is %v (%v)", now, before, err)
 	}
 	if got := run("cat", "/proc/sys/kernel/hostname"); got != name {

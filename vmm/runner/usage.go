@@ -32,7 +32,7 @@ type Usage struct {
 }
 
 // diskStatsTimeout is short, so that one hung hypervisor does not delay the usage of all VMs.
-const diskStatsTimeout = 500 * time.Millisecond
+var diskStatsTimeout = 500 * time.Millisecond
 
 // Usage returns the usage of all running VMs, sorted by uid. Reading /proc takes a few hundred
 // microseconds per VM.

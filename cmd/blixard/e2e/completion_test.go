@@ -1,12 +1,14 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Bash completes commands, flags, and the names of VMs and nodes.
@@ -34,13 +36,16 @@ eval "$command blixard"`
 		"blixard vm delete --vol":      {"--volumes"},
 		"blixard completion ":          {"bash", "fish", "zsh"},
 	} {
-		cmd := exec.Command(bash, "--norc", "-c", script, "bash", line)
-		cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TOKEN="+c.tls.Bearer())
-		out, err := cmd.CombinedOutput()
-		got := strings.Fields(string(out))
-		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
-			t.Errorf("%q is completed to %q, want %q (%v)", line, got, want, err)
-		}
+		c.Eventually(time.Minute, line, func() error { // a slow server gives no names
+			cmd := exec.Command(bash, "--norc", "-c", script, "bash", line)
+			cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TOKEN="+c.tls.Bearer())
+			out, err := cmd.CombinedOutput()
+			got := strings.Fields(string(out))
+			if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+				return fmt.Errorf("completed to %q, want %q (%v)", got, want, err)
+			}
+			return nil
+		})
 	}
 }
 

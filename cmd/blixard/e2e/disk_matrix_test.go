@@ -254,7 +254,9 @@ func newMatrix(t *testing.T) *matrix {
 		t.Fatal(err)
 	}
 	m.nixCluster = startNixCluster(t, 3, func(o *options) {
-		o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 800, LongLeaseMs: 10_000, MaxVmLeaseMs: 10_000}
+		if testtier.IsSlow() { // only the slow rows lose hosts
+			o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 800, LongLeaseMs: 10_000, MaxVmLeaseMs: 10_000}
+		}
 		change := o.change
 		o.change = func(i int, n *Node) {
 			change(i, n)

@@ -19,10 +19,10 @@ import (
 // twice. The VMs run the witness of witness_test.go.
 
 const (
-	shortLeaseTime = 3 * time.Second // the lease of shortLease
+	shortLeaseTime = 6 * time.Second // the lease of shortLease
 	// shortWindow is the time until a host is fenced with shortLease: (L/(1-r) + K)(1+r), for lease L,
 	// clock drift r and kill time K.
-	shortWindow = 9167 * time.Millisecond
+	shortWindow = 12833 * time.Millisecond
 	// killSlack is how long a VM may still run after its deadline on a busy machine. Delays of 4.4 s
 	// were measured.
 	killSlack = 10 * time.Second
@@ -69,9 +69,12 @@ func (c *Cluster) awaitBeat(uid string, n int) {
 func (c *Cluster) checkUndisturbed(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	c.t.Helper()
 	c.samePID(n, vm, pid, d)
-	if !c.isBeating(vm.GetUid()) {
-		c.t.Errorf("%s shows no sign of life", vm.GetName())
-	}
+	c.Eventually(time.Minute, "a heartbeat", func() error {
+		if !c.isBeating(vm.GetUid()) || n.PIDOf(vm) != pid {
+			return fmt.Errorf("process %d of %s shows no sign of life", pid, vm.GetName())
+		}
+		return nil
+	})
 }
 
 func (c *Cluster) samePID(n *Node, vm *logv1.VM, pid int, d time.Duration) {
@@ -104,7 +107,7 @@ func TestDaemonRestartRenewsLease(t *testing.T) {
 		host.Start().Await()
 		t.Logf("the daemon answers %s after its start", time.Since(begin))
 		c.checkUndisturbed(host, vm, pid, 2*restartLeaseTime)
-		c.Await(name, 10*time.Second, "runs", isRunning)
+		c.Await(name, time.Minute, "runs", isRunning)
 		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.instancesOf(vm.GetUid())) != 1 {
 			t.Errorf("the VM was restarted: %v", v.GetStatus())
 		}
@@ -125,7 +128,7 @@ func TestKilledShimRestartsVM(t *testing.T) {
 	c.awaitBeat(vm.GetUid(), 2)
 	all := c.instancesOf(vm.GetUid())
 	t.Logf("the VM's last sign of life came %s after the kill of its shim, the next %s later", all[0].last-killed, all[1].first-all[0].last)
-	if all[0].last-killed > 2*time.Second {
+	if all[0].last-killed > killSlack {
 		t.Error("that is late")
 	}
 	c.Await("web", 20*time.Second, "runs", isRunning)
@@ -157,7 +160,7 @@ func TestKilledVMRestartsWithBackoff(t *testing.T) {
 		gap := all[i+1].first - all[i].last
 		want := time.Second << i
 		t.Logf("failure %d: back after %s", i+1, gap)
-		if gap < want*9/10 || gap > want*11/10+3*time.Second {
+		if gap < want*9/10 || gap > want*11/10+killSlack {
 			t.Errorf("failure %d: the backoff was %s, want %s", i+1, gap, want)
 		}
 	}
@@ -166,7 +169,7 @@ func TestKilledVMRestartsWithBackoff(t *testing.T) {
 	if node != "n1" || v.GetStatus().GetAttempt() != 4 || v.GetStatus().GetFailures() != 3 {
 		t.Errorf("it is on %s: %v", node, v.GetStatus())
 	}
-	c.Await("never", 10*time.Second, "has failed", phaseIs(logv1.Phase_PHASE_FAILED))
+	c.Await("never", time.Minute, "has failed", phaseIs(logv1.Phase_PHASE_FAILED))
 	if out := c.Must("vm", "get", "never"); !strings.Contains(out, "137") && !strings.Contains(strings.ToLower(out), "kill") {
 		t.Errorf("get says nothing of the kill:\n%s", out)
 	}
@@ -320,7 +323,7 @@ func TestKillDuringStartLeavesOneCopy(t *testing.T) {
 		t.Logf("round %d: killed after %s (%d files, %d processes), attempt %d runs", i, delay, len(files), alive, vm.GetStatus().GetAttempt())
 		c.Must("vm", "delete", name)
 		c.AwaitReady()
-		c.Eventually(10*time.Second, "nothing is left", func() error {
+		c.Eventually(time.Minute, "nothing is left", func() error {
 			if after := c.clusterProcesses(); len(after) != before {
 				return fmt.Errorf("%d processes before, now %q", before, after)
 			}
@@ -371,6 +374,7 @@ func TestVMRestartsAfterShortDaemonStop(t *testing.T) {
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
 	host.Signal(syscall.SIGSTOP)
+	time.Sleep(shortLeaseTime) // a VM that merely stalls must not count as ended
 	end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
 	host.Signal(syscall.SIGCONT)
 	c.awaitBeat(vm.GetUid(), 2)

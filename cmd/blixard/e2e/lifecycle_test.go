@@ -61,9 +61,7 @@ func TestVMLifecycleCommandsWork(t *testing.T) {
 	if out := c.Must("vm", "explain", "web"); !strings.Contains(out, "n1") {
 		t.Errorf("explain: %s", out)
 	}
-	if out := c.Must("vm", "logs", "web"); !strings.Contains(out, "tick 1\n") {
-		t.Errorf("logs: %s", out)
-	}
+	c.AwaitOutput("tick 1\n", "vm", "logs", "web")
 
 	c.Must("vm", "stop", "web")
 	if _, ok := n.RunningVMs()[vm.GetUid()]; ok {
@@ -358,7 +356,7 @@ func TestLoseHostMovesVM(t *testing.T) {
 func TestRealVMStopsAndFailsOver(t *testing.T) {
 	kernel, initrd := guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 3, shortLease)
+	c := startCluster(t, 3)
 	client := t.TempDir()
 	for _, f := range []string{kernel, initrd} {
 		b, err := os.ReadFile(f)
@@ -376,7 +374,7 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 	}
 	c.Must("--timeout", "120s", "vm", "create", "-f", file)
 	os.RemoveAll(client)
-	c.Eventually(60*time.Second, "the guest is up", func() error {
+	c.Eventually(bootTimeout, "the guest is up", func() error {
 		if out := c.Must("vm", "logs", "web"); !strings.Contains(out, "blixard-guest: tick") {
 			return fmt.Errorf("its console says %q", out)
 		}
@@ -393,7 +391,7 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 	c.Await("web", 90*time.Second, "runs elsewhere", func(v *logv1.VM, node string) bool {
 		return node != lost.Name && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
-	c.Eventually(60*time.Second, "the guest is up again", func() error {
+	c.Eventually(bootTimeout, "the guest is up again", func() error {
 		if out := c.Must("vm", "logs", "web"); !strings.Contains(out, "blixard-guest: tick") {
 			return fmt.Errorf("its console says %q", out)
 		}

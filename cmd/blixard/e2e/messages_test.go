@@ -57,13 +57,13 @@ func TestInterruptedWaitGivesAdvice(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	c.Eventually(10*time.Second, "the VM exists", func() error {
+	c.Eventually(time.Minute, "the VM exists", func() error {
 		if r := c.Run("vm", "get", "far"); r.code != 0 {
 			return failure.Usagef("%v", r)
 		}
 		return nil
 	})
-	time.Sleep(200 * time.Millisecond)
+	time.Sleep(3 * time.Second)
 	cmd.Process.Signal(syscall.SIGINT)
 	cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != failure.ExitInterrupted || !strings.Contains(said.String(), "the cluster continues") || !strings.Contains(said.String(), "explain far") {

@@ -259,7 +259,7 @@ func TestLiveMigration(t *testing.T) {
 	t.Parallel()
 	// The network must be there before the VM.
 	guestFiles(t)
-	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
+	c := startCluster(t, 3)
 	create := pushGuest(c)
 	subnet := freeSubnet(t, "10.215")
 	c.Must("network", "create", "lan", subnet+".0/24", "--bridge", "bb"+subnet)

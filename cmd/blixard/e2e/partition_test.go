@@ -124,7 +124,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 			t.Logf("made again %s after the cut, refused %d times", made-cut, refused)
 			break
 		}
-		if !later && sinceBoot()-cut > 2*shortLeaseTime {
+		if !later && sinceBoot()-cut > shortLeaseTime+3*time.Second {
 			later = true
 			t.Logf("later: %s", r.err)
 			for _, w := range []string{host.Name, "does not respond", "lease has certainly expired"} {
@@ -153,7 +153,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 	heal()
 	c.AwaitReady()
 	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
-	c.Await("web", 10*time.Second, "runs", isRunning)
+	c.Await("web", time.Minute, "runs", isRunning)
 }
 
 // Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait

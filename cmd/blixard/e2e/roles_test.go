@@ -18,7 +18,7 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	c.Add("--role", "server").Start().Await()
-	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
+	c.Must("cluster", "init", "--lease", "15s", "--renew", "1s")
 	c.Authorize()
 	c.Add("--role", "host", "--label", "zone=b").Start().Join(c.Node(1))
 	c.AwaitReady()
@@ -27,8 +27,8 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	if one, other := c.Must("cluster", "settings"), c.Must("--server", c.Node(2).Address, "cluster", "settings"); one != other || !strings.Contains(one, "lease") {
 		t.Errorf("a server says\n%s, and a host\n%s", one, other)
 	}
-	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "4s")
-	c.Must("cluster", "settings", "set", "--lease", "3s")
+	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "16s")
+	c.Must("cluster", "settings", "set", "--lease", "15s")
 	if out := c.Must("--server", c.Node(2).Socket(), "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
 		t.Errorf("a host says:\n%s", out)
 	}
@@ -70,7 +70,7 @@ func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	c.Add("--role", "server").Start().Await()
-	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
+	c.Must("cluster", "init", "--lease", shortLeaseTime.String(), "--renew", "600ms")
 	host := c.Add("--role", "host").Start()
 	host.Join(c.Node(1))
 	c.AwaitReady()

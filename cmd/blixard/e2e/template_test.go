@@ -24,7 +24,7 @@ func (c *Cluster) restartFromTemplate(name string) {
 		if c.Must("exec", name, "true"); c.isFromTemplate(name) {
 			return nil
 		}
-		time.Sleep(time.Second)
+		time.Sleep(5 * time.Second)
 		c.Must("vm", "restart", name)
 		return errors.New("the VM has booted")
 	})

@@ -79,13 +79,13 @@ func TestStoppedShimEndsVM(t *testing.T) {
 func TestExtendedVMLivesOn(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	p := h.page(1, 3*time.Second)
+	p := h.page(1, 6*time.Second)
 	start := h.program("sleep", "300")
 	start.Page = p.Path()
 	s := h.spawn(start)
 	st := h.status(s)
 	old := until(p, 0)
-	if err := p.Extend(lease.Now() + uint64(8*time.Second)); err != nil {
+	if err := p.Extend(lease.Now() + uint64(12*time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(old + 500*time.Millisecond)
@@ -222,7 +222,7 @@ func TestBadPages(t *testing.T) {
 func TestRebind(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	a, b := h.page(1, 3*time.Second), h.page(2, time.Hour)
+	a, b := h.page(1, 8*time.Second), h.page(2, time.Hour)
 	lapsed := h.page(1, time.Millisecond)
 	s := h.spawn(h.program("sleep", "300"))
 	if st := h.status(s); st.Deadline != 0 || st.Page != "" {
@@ -257,7 +257,7 @@ func TestRebind(t *testing.T) {
 		t.Errorf("%+v", st)
 	}
 	// Bound again, it ends with the page.
-	c := h.page(3, 2*time.Second)
+	c := h.page(3, 5*time.Second)
 	if err := s.Rebind(h.ctx(), c.Path()); err != nil {
 		t.Fatal(err)
 	}

@@ -199,7 +199,7 @@ func (h *host) lives(p shim.Process) {
 // eventually waits for something that takes a moment.
 func (h *host) eventually(what string, ok func() bool) {
 	h.Helper()
-	for end := time.Now().Add(slack); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			h.Fatalf("never: %s", what)
 		}

@@ -107,8 +107,8 @@ func TestNamespaceHoldsForks(t *testing.T) {
 // Without a namespace or cgroup, a child of the program survives and keeps the directory locked.
 func TestLooseForksKeepTheLock(t *testing.T) {
 	h := newHost(t)
-	s := h.spawn(h.program("sh", "-c", "setsid sleep 3.0881 & exec sleep 300"))
-	h.eventually("it forked", func() bool { return running("3.0881") > 0 })
+	s := h.spawn(h.program("sh", "-c", "setsid sleep 6.0881 & exec sleep 300"))
+	h.eventually("it forked", func() bool { return running("6.0881") > 0 })
 	time.Sleep(50 * time.Millisecond)
 	unix.Kill(h.status(s).Shim.PID, unix.SIGKILL)
 	h.eventually("the VM died", func() bool { return !vmdir.Alive(s.Hello().VM) })
@@ -118,7 +118,7 @@ func TestLooseForksKeepTheLock(t *testing.T) {
 	if _, err := Spawn(h.ctx(), s.Dir(), h.program("sleep", "300")); !errors.Is(err, ErrLocked) {
 		t.Errorf("spawn: %v", err)
 	}
-	h.dies(s.Dir(), 3*time.Second+slack)
+	h.dies(s.Dir(), 6*time.Second+slack)
 }
 
 func TestCgroupHoldsForks(t *testing.T) {

@@ -215,21 +215,21 @@ func TestStepsDieWithTheShim(t *testing.T) {
 	needNamespaces(t)
 	for _, script := range []string{"sleep 300.0884", ":"} {
 		h := newHost(t)
-		page := h.page(1, 4*time.Second)
+		page := h.page(1, 6*time.Second)
 		start, console := stepped(h, true, shim.Steps{
 			Before: [][]string{sh("(setsid sleep 300.0884 &) ; echo here; " + script)}, Stop: sh("sleep 300.0884"),
 		}, "setsid sleep 300.0884 & exec sleep 300.0884")
 		start.Page = page.Path()
 		s := h.spawn(start)
 		h.says(console, "here")
-		for range 3 {
-			time.Sleep(2 * time.Second)
-			if err := page.Extend(lease.Now() + uint64(4*time.Second)); err != nil {
+		for range 7 {
+			time.Sleep(time.Second)
+			if err := page.Extend(lease.Now() + uint64(6*time.Second)); err != nil {
 				t.Fatal(err)
 			}
 		}
 		h.lives(h.status(s).VM)
-		h.dies(s.Dir(), 4*time.Second+slack)
+		h.dies(s.Dir(), 6*time.Second+slack)
 		if n := running("300.0884"); n != 0 {
 			t.Errorf("%d processes outlived the deadline", n)
 		}

@@ -11,7 +11,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -80,7 +79,7 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 
 	ns, program := &namespace{ready: make(chan struct{}), options: c.Options, standby: g.standby}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname}, c.Env...), Dir: c.Dir, User: c.User, Groups: c.Groups}
-	if isSystemd(c) {
+	if c.RunsSystemd() {
 		command.Env = append([]string{"container=blixard"}, command.Env...) // systemd before version 248 ignores /.dockerenv
 	}
 	secrets := newSecrets(c)
@@ -128,12 +127,6 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 	program.Finish(stopping, exit)
 	_, _ = g.printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
 	pid1.PowerOff()
-}
-
-// isSystemd reports whether the program of a guest is probably systemd.
-func isSystemd(c *container.Config) bool {
-	name := filepath.Base(c.Argv[0])
-	return name == "init" || name == "systemd"
 }
 
 // refresher returns what updates a restored guest. A clone has another name and other addresses.

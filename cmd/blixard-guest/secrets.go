@@ -34,7 +34,7 @@ func (s *secrets) receive(list []agent.Secret) error {
 	defer close(s.arrived)
 	s.env, s.err = agent.SecretVariables(list)
 	s.err = cmp.Or(s.err, s.config.WithWritableRoot(func() error {
-		if isSystemd(s.config) { // which would mount its own /run over the secrets
+		if s.config.RunsSystemd() { // which would mount its own /run over the secrets
 			if err := agent.EnsureInMemory("/run"); err != nil {
 				return err
 			}

@@ -55,7 +55,7 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	if err := c.switchRoot(system); err != nil {
 		return used, err
 	}
-	for _, err := range []error{offerModules(p), c.writeNames(c.Hostname, p.Nets.List()), drawMachineID(used)} {
+	for _, err := range []error{offerModules(p), c.writeNames(c.Hostname, p.Nets.List()), c.drawMachineID(used)} {
 		if err != nil {
 			warn(err)
 		}

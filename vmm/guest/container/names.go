@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -46,11 +47,18 @@ func (c *Config) writeNames(hostname string, nets []boot.Net) (err error) {
 	return err
 }
 
-// drawMachineID gives a new layer its own machine-id(5). An image that asks for systemd's first boot gets its id from systemd.
-func drawMachineID(used bool) error {
+// RunsSystemd reports whether the program is probably systemd.
+func (c *Config) RunsSystemd() bool {
+	name := filepath.Base(c.Argv[0])
+	return name == "init" || name == "systemd"
+}
+
+// drawMachineID gives a new layer its own machine-id(5). At its first boot, systemd draws the id itself.
+func (c *Config) drawMachineID(used bool) error {
 	const name = "/etc/machine-id"
 	old, err := os.ReadFile(name)
-	if used && (err != nil || len(old) > 0) || strings.HasPrefix(string(old), "uninitialized") { // a power cut may leave it empty
+	firstBoot := c.RunsSystemd() && (err != nil || strings.HasPrefix(string(old), "uninitialized"))
+	if firstBoot || used && (err != nil || len(old) > 0) { // a power cut may leave it empty
 		return nil
 	}
 	var id [16]byte

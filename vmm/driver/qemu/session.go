@@ -84,7 +84,7 @@ var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 // connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
 func (s *Session) connectLoop(ctx context.Context) {
 	defer close(s.done)
-	for pause := 4 * time.Millisecond; ; pause = min(pause+pause/4, time.Second) {
+	for pause := 4 * time.Millisecond; ; pause = min(pause+pause/16, time.Second) {
 		if c, err := s.dialQMP(ctx); err == nil {
 			s.serveConn(ctx, c)
 			pause = 10 * time.Millisecond

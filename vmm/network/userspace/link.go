@@ -71,7 +71,7 @@ func (l limit) release() { <-l }
 // run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
 func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {
 	const shortest, longest = 10 * time.Millisecond, 250 * time.Millisecond
-	for wait := shortest; l.ctx.Err() == nil; wait = min(wait+wait/8, longest) {
+	for wait := shortest; l.ctx.Err() == nil; wait = min(wait+wait/64, longest) {
 		if c, err := dial(l.ctx, path); err == nil {
 			l.exchange(c, receive)
 			wait = shortest

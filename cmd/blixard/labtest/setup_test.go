@@ -9,8 +9,9 @@ import (
 const (
 	apt = "DEBIAN_FRONTEND=noninteractive apt-get -qq -y --no-install-recommends -o Dpkg::Use-Pty=0 "
 
-	// listGuests prints the ids of the processes that have a virtual CPU of KVM.
-	listGuests = `find /proc/[0-9]*/fd -lname '*kvm-vcpu:0' 2>/dev/null | cut -d/ -f3 | uniq`
+	// listGuests prints the ids of the processes that have a virtual CPU of KVM, except one that creates a template.
+	listGuests = `find /proc/[0-9]*/fd -lname '*kvm-vcpu:0' 2>/dev/null | cut -d/ -f3 | uniq | ` +
+		`while read p; do grep -qsa blixard.template /proc/$p/cmdline || echo $p; done`
 
 	// historyProgram appends its start and its stop to /history, and never syncs that file. The stop takes
 	// some of the grace period.

@@ -1,11 +1,11 @@
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { resolve } from "node:path";
+import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 export type Env = Record<string, string>;
 
-export const programPath = `${resolve(import.meta.dirname, "../../../bin")}:${process.env.PATH}`;
+export const programPath = `${fileURLToPath(new URL("../../../bin", import.meta.url))}:${process.env.PATH}`;
 
 const inherited = Object.entries(process.env).filter(([name]) => !/^BLIXARD_(SERVER|TOKEN|CONTEXT)$/.test(name));
 const base = { ...Object.fromEntries(inherited), PATH: programPath };

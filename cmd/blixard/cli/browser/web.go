@@ -27,7 +27,7 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	page, ok := web.EmbeddedPage()
 	if !ok {
 		return &failure.Failure{Code: failure.ExitError, What: "this program was built without the web console",
-			Why: "'go build' does not build the page", Next: "install Node.js 20 or newer with npm, and run scripts/build in Blixard's source"}
+			Why: "only scripts/build builds the page, and it requires Node.js", Next: "run 'scripts/setup --node && scripts/build' in Blixard's source"}
 	}
 	if flags.RequestID != "" || !flags.Wait {
 		return failure.Usagef("the console makes many changes, so it supports neither --request-id nor --no-wait")

@@ -94,7 +94,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		})
 	}
 	resize(boot-32, fmt.Sprintf("Memory: %d of the %d MiB that it was started with", boot-32, boot))
-	resize(boot+32, fmt.Sprintf("Memory: %d MiB, as at its start; the %d MiB of its spec take effect at the next start", boot, boot+32))
+	resize(boot+32, fmt.Sprintf("Memory: %d MiB, as at its start; the next start gives the guest %d MiB", boot, boot+32))
 	if now, _ := c.VM("copy"); now.GetStatus().GetAttempt() != 1 {
 		t.Errorf("%v", now)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -62,9 +63,24 @@ func (d PastedDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error
 	}))
 }
 
-// isSameChange ignores the details of two items, because each plan chooses hosts and free ports again.
-func isSameChange(a, b *blixardv1.DeployItem) bool {
-	return a.Kind == b.Kind && a.Name == b.Name && a.State == b.State
+// Each plan chooses hosts and free ports again.
+var (
+	chosenHosts = regexp.MustCompile(` on [^;]+`)
+	chosenPort  = regexp.MustCompile(`(\.host_port \S+ → )\d+$`)
+)
+
+// isSameChange reports whether two items for the same text change the cluster in the same way.
+func isSameChange(a, b *blixardv1.DeployItem) bool { return slices.Equal(changeOf(a), changeOf(b)) }
+
+func changeOf(item *blixardv1.DeployItem) []string {
+	change := []string{item.Kind, item.Name, item.State}
+	if item.State != "changed" && item.State != "removed" {
+		return change // the details follow from the text, or only report a status
+	}
+	for _, difference := range item.Differences {
+		change = append(change, chosenPort.ReplaceAllString(difference, "$1"))
+	}
+	return append(change, chosenHosts.ReplaceAllString(item.Effect, ""))
 }
 
 func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {

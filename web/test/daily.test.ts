@@ -1,6 +1,7 @@
 import { quote } from "../src/text/shell";
 import { expect, test } from "./harness";
 import { shell } from "./harness/program";
+import { serveImage } from "./harness/registry";
 
 test("a VM passes through all verbs of its life", async ({ page, web, cluster }) => {
   await cluster.createIdle("job", "--memory 64MiB --on-host-loss replace");
@@ -17,7 +18,7 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
   await web.act("Restart job");
   await expect(page.locator("dl")).toContainText("Starts on this host3");
   const host = await cluster.hostOf("job");
-  await web.act("Move job", { "Stop the VM, and start it on the target": true });
+  await web.act("Move job", { "Stop the VM, and start it on the target": true, "Type job to confirm": "job" });
   await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
   await expect(web.state).toHaveText("Running");
 
@@ -40,6 +41,30 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
   await web.audit();
   await page.keyboard.type("b\n");
   await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
+});
+
+test("a form does not change a newer VM with the same name", async ({ page, web, cluster }) => {
+  await cluster.createIdle("job");
+  await web.go("vms/job/snapshots");
+  await web.button("Take snapshot of job").click();
+  await cluster.run("vm delete job");
+  await cluster.createIdle("job");
+  await web.fill({ Name: "late" });
+  await web.button("Take snapshot").click();
+  await expect(page.getByRole("alert")).toContainText("another VM has its name now");
+});
+
+test("a rebuild gives a NixOS VM a new generation", async ({ page, web, cluster }) => {
+  await cluster.run("vm create --no-wait -f - <<<'{name: nix, memory: 1TiB, nixos: {}}'"); // no host builds it
+  await web.go("vms/nix/spec");
+  await web.act("Rebuild nix");
+  await expect(page.getByRole("heading", { name: "Generation 2" })).toBeVisible();
+});
+
+test("a log shows only the last version of a line", async ({ page, web, cluster }) => {
+  await cluster.run(`vm create job --process -- /bin/sh -c 'printf "half\\rfull\\r\\ndone\\n"; sleep infinity'`);
+  await web.go("vms/job/logs");
+  await expect(page.getByRole("log")).toContainText(/^full\ndone/m);
 });
 
 test("the lists change nodes, volumes, images and networks", async ({ page, web, cluster }) => {
@@ -68,11 +93,13 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await web.act("Delete back", { "Type back to confirm": "back" });
   await expect(web.row("Networks", "back")).toBeHidden();
 
-  await cluster.importDebian();
   await web.go("images");
+  const image = await serveImage();
+  await web.act("Pull an image", { Image: image });
+  await expect(web.row("Images", image)).toContainText("Container image");
   await web.audit();
-  await web.act("Delete debian:12", { "Type debian:12 to confirm": "debian:12" });
-  await expect(web.row("Images", "debian")).toBeHidden();
+  await web.act(`Delete ${image}`, { [`Type ${image} to confirm`]: image });
+  await expect(web.row("Images", image)).toBeHidden();
   await web.button("Pull an image").click();
   await web.field("Image").fill("127.0.0.1:1/missing");
   await web.button("Pull").click();
@@ -125,7 +152,9 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
   cluster.kill("n1");
   cluster.kill("n2");
   await expect(banner).toContainText(/No quorum\. This is the state at \d/);
+  await expect(banner).not.toContainText("no quorum");
   await expect(web.button("Start job")).toBeDisabled();
+  await expect(web.button("New VM")).toBeDisabled();
   await web.go("");
   await expect(page.getByText("There is no forecast")).toBeVisible();
   await web.audit();

@@ -42,7 +42,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(web.row("Nodes", new RegExp(`^${host}`))).toContainText("Drained");
     await web.audit();
     await web.go("vms/box/placement");
-    await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Does not fit.*is cordoned/);
+    await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Does not fit.*Is cordoned/);
     await expect(web.row("Hosts", "Chosen")).toContainText(await cluster.hostOf("box"));
     await expect(web.state).toHaveText("Running");
     await web.go("nodes");
@@ -144,4 +144,39 @@ test("snapshots are taken, restored, cloned and deleted", async ({ web, cluster 
   await expect(() => cluster.run("exec twin true")).toPass();
   await web.act("Delete before", { "Type before to confirm": "before" });
   await expect(web.row("Snapshots", "before")).toBeHidden();
+});
+
+test("a forecast, a drain and a move warn of new disks", async ({ page, web, cluster }) => {
+  await cluster.importDebian();
+  await cluster.run("vm create box --image debian:12 --memory 64MiB --on-host-loss replace -- sleep infinity");
+  const host = await cluster.hostOf("box");
+  await expect(page.getByText("1 VM would get new disks")).toBeVisible();
+  await web.go(`?lose=${host}`);
+  await expect(page.getByRole("status")).toContainText("1 VM would lose data");
+  await expect(web.row("Forecast", "box")).toContainText("without the data on its disks");
+  await web.go("nodes");
+  await web.button(`Drain ${host}`).click();
+  await expect(web.button("Drain")).toBeDisabled();
+  await web.audit();
+  await web.button("Cancel").click();
+  await web.go("vms/box");
+  await web.act("Move box", { "Stop the VM, and start it on the target": true, "Type box to confirm": "box" });
+  await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
+});
+
+test("a move to a host that does not respond is cancelled", async ({ page, web, cluster }) => {
+  await cluster.run("cluster settings set --lease 5m --renew 1m"); // the killed host remains a target
+  await cluster.importDebian();
+  await cluster.run("run -dit --restart always --name box -m 64m debian:12");
+  const host = await cluster.hostOf("box");
+  const target = host === "n3" ? "n2" : "n3";
+  await web.go("vms/box");
+  cluster.kill(target);
+  await cluster.run(`vm move box --to ${target} --no-wait`);
+  await expect(web.state).toHaveText("Moving");
+  await web.act("Cancel move of box");
+  await expect(web.state).toHaveText("Running");
+  await expect(page.getByText("The last move")).toContainText("cancel");
+  await expect(web.button("Cancel move of box")).toBeHidden();
+  expect(await cluster.hostOf("box")).toBe(host);
 });

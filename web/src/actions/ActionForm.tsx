@@ -13,6 +13,8 @@ export function ActionForm({ action, close }: { action: Action; close?: () => vo
   const [typedName, setTypedName] = useState("");
   const [result, setResult] = useState<VNode>();
   const task = useTask();
+  const risk = action.risk?.(values);
+  const requiredName = risk ? action.object : action.destroys;
 
   function submit(event: Event) {
     event.preventDefault();
@@ -42,11 +44,14 @@ export function ActionForm({ action, close }: { action: Action; close?: () => vo
         {fields.map(([name, field]) => (
           <Input {...field} value={values[name] ?? ""} onValue={(value) => setValues({ ...values, [name]: value })} />
         ))}
-        {action.destroys && (
-          <Input label={`Type ${action.destroys} to confirm`} value={typedName} onValue={setTypedName} />
-        )}
       </div>
       {action.preview?.(values)}
+      {risk && (
+        <p class="note warn" role="status">
+          {risk}
+        </p>
+      )}
+      {requiredName && <Input label={`Type ${requiredName} to confirm`} value={typedName} onValue={setTypedName} />}
       <Command args={action.command(values)} />
       <ProblemNote problem={task.problem ?? outage.value} />
       <div class="form-end">
@@ -60,8 +65,8 @@ export function ActionForm({ action, close }: { action: Action; close?: () => vo
         )}
         <button
           type="submit"
-          class={action.destroys ? "primary danger" : "primary"}
-          disabled={!!task.progress || !!outage.value || typedName !== (action.destroys ?? "")}
+          class={requiredName ? "primary danger" : "primary"}
+          disabled={!!task.progress || !!outage.value || (!!requiredName && typedName !== requiredName)}
         >
           {action.verb}
         </button>

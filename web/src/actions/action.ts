@@ -23,6 +23,8 @@ export interface Action<Name extends string = string> {
   effect: string;
   /** The name that the user must type, because data are lost. */
   destroys?: string;
+  /** Returns a warning if these values can cost data. The user must then type the object. */
+  risk?(values: Record<Name, string>): string;
   fields?: Record<Name, Field>;
   command(values: Record<Name, string>): string[];
   preview?(values: Record<Name, string>): ComponentChildren;

@@ -2,6 +2,8 @@ import { NodeRole, Role, TokenKind } from "@api/access";
 import type { Node } from "@api/node";
 import { api } from "../api/client";
 import { DrainPlan } from "../lists/Drain";
+import { hostOf, leavesDisks } from "../model/vm";
+import { vms } from "../state/cluster";
 import { time } from "../text/format";
 import { flag, quote } from "../text/shell";
 import { Copyable } from "../ui/Command";
@@ -35,6 +37,13 @@ const drain = (node: Node) =>
     role: Role.OPERATOR,
     effect: "The VMs move to other hosts, two at a time. The host gets no new VMs until you restore it.",
     fields: { stop: { label: "Stop the VMs that can't move", type: "checkbox" } },
+    risk() {
+      const names = vms.value
+        .filter((vm) => hostOf(vm) === node.name && leavesDisks(vm))
+        .map((vm) => vm.name)
+        .join(", ");
+      return names && `These VMs leave the data on their disks behind, unless they move while running: ${names}.`;
+    },
     preview: ({ stop }) => <DrainPlan name={node.name} stopLocal={!!stop} />,
     command: ({ stop }) => ["node", "drain", node.name, ...flag("--stop-local", !!stop)],
     run: ({ stop }) => api.node.drainNode({ ...identity(node), stopLocal: !!stop }),

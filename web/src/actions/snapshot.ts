@@ -1,6 +1,6 @@
 import { SnapshotPhase, type Snapshot } from "@api/snapshot";
 import type { VM } from "@api/vm";
-import { api } from "../api/client";
+import { api, requireSameVM } from "../api/client";
 import { editorOf } from "../model/vm";
 import { action, identity } from "./action";
 
@@ -12,7 +12,7 @@ export const takeSnapshot = (vm: VM) =>
     effect: "The host saves the memory and the disks. The guest is paused meanwhile.",
     fields: { name: { label: "Name", required: true } },
     command: ({ name }) => ["snapshot", "create", vm.name, name || "NAME"],
-    run: ({ name }) => api.snapshot.createSnapshot({ vm: vm.name, name }),
+    run: ({ name }) => requireSameVM(vm).then(() => api.snapshot.createSnapshot({ vm: vm.name, name })),
   });
 
 export function snapshotActions(vm: VM, snapshot: Snapshot) {

@@ -1,8 +1,7 @@
 import { Role } from "@api/access";
-import { OnHostLoss } from "@api/spec";
 import { DesiredState, type VM } from "@api/vm";
 import { api } from "../api/client";
-import { editorOf, hostOf, isMoving, isNixOS, isRunning, memoryOf } from "../model/vm";
+import { canCancelMove, canMove, editorOf, hostOf, isNixOS, isRunning, leavesDisks, memoryOf } from "../model/vm";
 import { nodes } from "../state/cluster";
 import { MiB } from "../text/format";
 import { flag } from "../text/shell";
@@ -22,7 +21,8 @@ export function vmActions(vm: VM) {
       power(vm, "Restart", api.vm.restartVM, "The VM shuts down, and starts on the same host with its newest spec."),
     isRunning(vm) && !isPaused && power(vm, "Pause", api.vm.pauseVM, "The guest stops running, and keeps its memory."),
     isPaused && power(vm, "Resume", api.vm.resumeVM, "The guest continues where it was paused."),
-    isMoving(vm) ? cancelMove(vm) : move(vm),
+    canMove(vm) && move(vm),
+    canCancelMove(vm) && cancelMove(vm),
     resize(vm),
     isNixOS(vm) && rebuild(vm),
     remove(vm),
@@ -59,10 +59,9 @@ const move = (vm: VM) =>
     verb: "Move",
     object: vm.name,
     role: Role.OPERATOR,
-    effect:
-      vm.effectiveSpec?.onHostLoss === OnHostLoss.REPLACE
-        ? "The VM moves to another host. If it is stopped for that, it starts with new disks, and its old ones are left behind."
-        : "The VM moves to another host.",
+    effect: "The VM moves to another host while it runs, unless you stop it for the move.",
+    risk: ({ offline }) =>
+      offline && leavesDisks(vm) ? "The VM starts with new disks. The data on its old disks are left behind." : "",
     fields: {
       to: {
         label: "Target",

@@ -45,6 +45,12 @@ export const api = {
   web: createClient(WebService, transport),
 };
 
+/** Fails if the name of a VM now belongs to another one. It precedes the calls that have no field for a uid. */
+export async function requireSameVM({ name, uid }: { name: string; uid: string }) {
+  if ((await api.vm.getVM({ name }, { timeoutMs: 12_000 })).uid !== uid)
+    throw new ConnectError(`the VM ${name} was deleted, and another VM has its name now`, Code.Aborted);
+}
+
 /** Returns the items of all pages of a list. */
 export async function allPages<Page extends { nextPageToken: string }, Item>(
   list: (pageToken: string) => Promise<Page>,

@@ -5,7 +5,7 @@ import { events, nodes, vms } from "../state/cluster";
 import { useQuery } from "../state/query";
 import { param } from "../state/route";
 import { status } from "../state/status";
-import { count } from "../text/format";
+import { count, number } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Section } from "../ui/Section";
 import { currentFilter, Filters, Legend } from "./Filters";
@@ -38,7 +38,7 @@ export function Cluster() {
           <div class="words">
             <h1>Cluster</h1>
             <span class="muted">
-              {count(nodes.value.length, "node")} · {filter && `${shown} of `}
+              {count(nodes.value.length, "node")} · {filter && `${number(shown)} of `}
               {count(vms.value.length, "VM")}
             </span>
           </div>

@@ -3,7 +3,7 @@ import { computed } from "@preact/signals";
 import { fleetOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
 import { param } from "../state/route";
-import { labelTexts } from "../text/format";
+import { labelTexts, number } from "../text/format";
 import { Badge } from "../ui/Badge";
 import { Choice, Search } from "../ui/Params";
 import type { Filter } from "./picture";
@@ -65,7 +65,7 @@ export function Legend() {
   return (
     <div class="words">
       {stateCounts.value.map(({ text, tone, count }) => (
-        <Badge tone={tone} text={`${count?.toLocaleString("en")} ${text.toLowerCase()}`} />
+        <Badge tone={tone} text={`${number(count)} ${text.toLowerCase()}`} />
       ))}
     </div>
   );

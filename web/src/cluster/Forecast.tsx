@@ -1,4 +1,4 @@
-import type { Loss } from "@api/node";
+import { LossOutcome, type Loss, type LossVM } from "@api/node";
 import { setParam } from "../state/route";
 import { capitalize, count, seconds } from "../text/format";
 import { Badge } from "../ui/Badge";
@@ -7,14 +7,24 @@ import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 import { outcomeOf } from "./picture";
 
+const getsNewDisks = (fate: LossVM) => fate.outcome === LossOutcome.RESTARTS_EMPTY;
+const newDisksReason = "The VM restarts without the data on its disks, because its spec has on_host_loss: replace";
+
 export function ForecastSummary({ loss }: { loss: Loss }) {
-  const moved = loss.vms.filter((fate) => fate.target).length;
+  const moved = loss.vms.filter((fate) => fate.outcome === LossOutcome.RESTARTS).length;
+  const emptied = loss.vms.filter(getsNewDisks).length;
   const down = loss.vms.filter((fate) => outcomeOf(fate).tone === "bad").length;
+  const effects = [
+    down && `${count(down, "VM")} would be down`,
+    emptied && `${count(emptied, "VM")} would lose data and restart with new disks`,
+    moved && `${count(moved, "VM")} would restart elsewhere`,
+  ].filter((effect) => effect !== 0);
   return (
-    <div class={`note with-button ${loss.survives ? "busy" : "bad"}`}>
+    <div class={`note with-button ${!loss.survives ? "bad" : down || emptied ? "warn" : "busy"}`}>
       <p role="status">
-        <strong>Forecast.</strong> Without {loss.name}, {count(moved, "VM")} would restart elsewhere, and{" "}
-        {down || "none"} would be down. The quorum would {loss.quorum ? "remain" : "end"}.
+        <strong>Forecast.</strong> Without {loss.name},{" "}
+        {new Intl.ListFormat("en").format(effects) || "no running VM would be affected"}. The quorum would{" "}
+        {loss.quorum ? "remain" : "end"}.
       </p>
       <button class="quiet" onClick={() => setParam("lose", "")}>
         Back to the present
@@ -43,7 +53,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
           Outcome: (fate) => <Badge {...outcomeOf(fate)} />,
           "New host": (fate) => hostLink(fate.target),
           After: (fate) => fate.delay && `${Math.ceil(seconds(fate.delay))} s`,
-          Reason: (fate) => capitalize(fate.message),
+          Reason: (fate) => (getsNewDisks(fate) ? newDisksReason : capitalize(fate.message)),
         }}
       />
       {Object.entries(lists).map(

@@ -1,13 +1,19 @@
+import { isRunning, leavesDisks } from "../model/vm";
+import { vms } from "../state/cluster";
 import { outage, status } from "../state/status";
+import { count } from "../text/format";
 import { Prose } from "../ui/Prose";
 
 /** One line about the losses that the cluster survives now. */
 export function Survival() {
   const line = outage.value ? "" : (status.value?.rehearsal ?? "");
   if (!line) return <p class="note idle">There is no forecast for the loss of a node now.</p>;
+  const survives = line.endsWith("all VMs run again.");
+  const emptied = vms.value.filter((vm) => isRunning(vm) && leavesDisks(vm)).length;
   return (
-    <p class={line.endsWith("all VMs run again.") ? "note good" : "note warn"}>
+    <p class={survives ? "note good" : "note warn"}>
       <Prose text={line.replace(/^Rehearsal: /, "")} />
+      {survives && emptied > 0 && ` ${count(emptied, "VM")} would get new disks on another host.`}
     </p>
   );
 }

@@ -31,7 +31,7 @@ export interface Filter {
 const outcomes: Record<LossOutcome, State> = {
   [LossOutcome.UNSPECIFIED]: { text: "Unknown", tone: "warn" },
   [LossOutcome.RESTARTS]: { text: "Restarts", tone: "busy" },
-  [LossOutcome.RESTARTS_EMPTY]: { text: "Starts empty", tone: "warn" },
+  [LossOutcome.RESTARTS_EMPTY]: { text: "New disks", tone: "warn" },
   [LossOutcome.WAITS]: { text: "Waits", tone: "bad" },
   [LossOutcome.NO_HOST]: { text: "No host", tone: "bad" },
   [LossOutcome.ENDS]: { text: "Ends", tone: "bad" },

@@ -36,11 +36,14 @@ export function Header({ view }: { view: string }) {
           title={`Use the ${otherTheme()} theme`}
           onClick={switchTheme}
         />
-        {hasRole(Role.EDITOR) && (
-          <a class="button primary" href="#/create">
-            New VM
-          </a>
-        )}
+        {hasRole(Role.EDITOR) &&
+          (outage.value ? (
+            <button disabled>New VM</button>
+          ) : (
+            <a class="button primary" href="#/create">
+              New VM
+            </a>
+          ))}
       </div>
       <Outage />
       {lateProblem.value && (

@@ -1,8 +1,10 @@
 import { DrainStep, type DrainCopy, type DrainMove } from "@api/node";
 import { api } from "../api/client";
+import type { State } from "../model/vm";
 import { useQuery } from "../state/query";
-import { count, enumText } from "../text/format";
+import { capitalize, count } from "../text/format";
 import { Answer } from "../ui/Answer";
+import { Badge } from "../ui/Badge";
 import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
@@ -26,6 +28,15 @@ export function DrainProgress({ name }: { name: string }) {
   );
 }
 
+const steps: Record<number, State> = {
+  [DrainStep.NEXT]: { text: "Will move", tone: "idle" },
+  [DrainStep.MOVING]: { text: "Moving", tone: "busy" },
+  [DrainStep.WAITS]: { text: "Waits for a host", tone: "warn" },
+  [DrainStep.STAYS]: { text: "Stays here", tone: "warn" },
+  [DrainStep.STOPPING]: { text: "Stops here", tone: "warn" },
+  [DrainStep.STOPPED]: { text: "Stopped here", tone: "idle" },
+};
+
 function Moves({ moves, copies }: { moves: DrainMove[]; copies: DrainCopy[] }) {
   return (
     <>
@@ -36,9 +47,9 @@ function Moves({ moves, copies }: { moves: DrainMove[]; copies: DrainCopy[] }) {
         wide="Reason"
         columns={{
           VM: (move) => move.vm,
-          Step: (move) => enumText(DrainStep, move.step),
+          Step: (move) => <Badge {...(steps[move.step] ?? { text: "Unknown", tone: "warn" })} />,
           Target: (move) => move.target,
-          Reason: (move) => move.message,
+          Reason: (move) => capitalize(move.message),
         }}
       />
       {copies.length > 0 && (

@@ -27,9 +27,10 @@ export function Events() {
 }
 
 function toneOf({ type }: Event): Tone {
-  if (/Fail|Lost|Fenced|Unhealthy|Crash/.test(type)) return "bad";
-  if (/Suspect|Unreachable|Absent|Unschedulable/.test(type)) return "warn";
-  return /Running|Started|Healthy|Ready/.test(type) ? "good" : "idle";
+  if (/Fail|Lost|Fenced|Unhealthy|Crash|Missing|GivenUp/.test(type)) return "bad";
+  if (/Suspect|Unreachable|Absent|Unschedulable|Dropped|Not[A-Z]|Disks(Left|Replaced)|HostCloned/.test(type))
+    return "warn";
+  return /Running|Started|Healthy|Ready|Found|Heard|Recovered|Resumed|Migrated|CopyAdded/.test(type) ? "good" : "idle";
 }
 
 /** Events, with the newest on top. */

@@ -3,7 +3,7 @@ import { Actions } from "../actions/Actions";
 import { createNetwork, deleteNetwork } from "../actions/network";
 import { allPages, api } from "../api/client";
 import { useQuery } from "../state/query";
-import { enumText } from "../text/format";
+import { enumText, number } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { hostLink } from "../ui/links";
 import { Page, Section } from "../ui/Section";
@@ -30,7 +30,8 @@ export function Networks() {
                 Kind: ({ spec }) => (spec?.bridge ? `Bridge ${spec.bridge}` : spec?.internal ? "Internal" : "Routed"),
                 IPv4: ({ spec }) => spec?.cidr,
                 IPv6: ({ status }) => status?.cidr6,
-                "Addresses in use": ({ status }) => `${status?.usedAddresses} of ${status?.addressCount}`,
+                "Addresses in use": ({ status }) =>
+                  `${number(status?.usedAddresses)} of ${number(status?.addressCount)}`,
               }}
               actions={(network) => <Actions of={[network.name !== "default" && deleteNetwork(network)]} />}
             />

@@ -5,7 +5,7 @@ import { allPages, api } from "../api/client";
 import { nodeRole, nodeState } from "../model/node";
 import { byName } from "../state/cluster";
 import { useQuery } from "../state/query";
-import { status } from "../state/status";
+import { outage, status } from "../state/status";
 import { bytes, count, labelTexts } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
@@ -25,7 +25,7 @@ export function Nodes() {
   return (
     <>
       <Page title="Nodes" command={["node", "list"]} tools={<Actions of={[invite]} />}>
-        <p class="muted">{status.value?.message}</p>
+        {!outage.value && <p class="muted">{status.value?.message}</p>}
         <Answer to={query}>{(nodes) => <NodeTable nodes={nodes.toSorted(byName)} />}</Answer>
       </Page>
       {query.data?.map((node) => node.spec?.drain && <DrainProgress key={node.uid} name={node.name} />)}

@@ -1,4 +1,5 @@
 import { Role } from "@api/access";
+import { OnHostLoss } from "@api/spec";
 import { HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
 
 /** The colour of a state. */
@@ -36,16 +37,24 @@ export function vmState(vm: VM): State {
 
 export const isRunning = (vm: VM) => vm.status?.phase === VMPhase.VM_PHASE_RUNNING;
 
-export function isMoving(vm: VM) {
-  const state = vm.status?.migration?.state;
-  return !!state && state !== MigrationState.DONE && state !== MigrationState.FAILED;
-}
+const { UNSPECIFIED, PREPARING, SENDING, HANDED_OVER, LEAVING, DONE, FAILED } = MigrationState;
+const moveState = (vm: VM) => vm.status?.migration?.state ?? UNSPECIFIED;
+
+export const isMoving = (vm: VM) => [PREPARING, SENDING, HANDED_OVER, LEAVING].includes(moveState(vm));
+/** Reports whether both hosts have cleaned up after the last move. */
+export const canMove = (vm: VM) => [UNSPECIFIED, DONE, FAILED].includes(moveState(vm));
+export const canCancelMove = (vm: VM) =>
+  isMoving(vm) && moveState(vm) !== (vm.status?.migration?.offline ? LEAVING : HANDED_OVER);
 
 export const isNixOS = (vm: VM) => vm.spec?.source.case === "nixos" || vm.spec?.source.case === "flake";
 export const hostOf = (vm: VM) => vm.status?.node ?? "";
 export const fleetOf = (vm: VM) => vm.annotations["blixard/fleet"] ?? "";
 /** Returns the memory that the user has asked for. The host reserves more for the kernel of a container image. */
 export const memoryOf = (vm: VM) => Number(vm.spec?.memoryBytes || vm.effectiveSpec?.memoryBytes || 0);
+
+/** Reports whether a VM gets new disks when it starts on another host. */
+export const leavesDisks = (vm: VM) =>
+  vm.effectiveSpec?.onHostLoss === OnHostLoss.REPLACE && !!vm.status?.disks.some((disk) => !disk.replication);
 
 /** Returns what a VM runs, in a few words. */
 export function sourceOf({ spec }: VM) {

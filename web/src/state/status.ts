@@ -15,7 +15,8 @@ const statusProblem = signal<Problem>();
 /** Why the page may be out of date. */
 export const outage = computed<(Problem & { title: string }) | undefined>(() => {
   if (statusProblem.value) return { title: "No connection", ...statusProblem.value };
-  if (status.value?.quorum === false) return { title: "No quorum", message: status.value.message };
+  if (status.value?.quorum === false)
+    return { title: "No quorum", message: status.value.message.replace(/^There is no quorum: /, "") };
   if (watchState.value === "lost")
     return { title: "No connection", message: "No server sends the changes of the cluster" };
   return undefined;

@@ -13,16 +13,23 @@ import { connectMainProgram, connectShell } from "./program";
 export type Connect = (screen: Screen, vm: VM, report: (problem?: Problem) => void) => () => void;
 
 export const Shell = ({ vm }: { vm: VM }) => (
-  <Terminal title="Shell" command={["exec", "-it", vm.name, "sh"]} vm={vm} connect={connectShell} />
+  <Terminal title="A new shell in the guest" command={["exec", "-it", vm.name, "sh"]} vm={vm} connect={connectShell} />
 );
 
 /** The serial console. The program of a container image does not read that, but may have a terminal of its own. */
 export function Console({ vm }: { vm: VM }) {
   const source = vm.effectiveSpec?.source;
   if (source?.case === "boot" && source.value.program?.terminal) {
-    return <Terminal title="Console" command={["attach", vm.name]} vm={vm} connect={connectMainProgram} />;
+    return (
+      <Terminal
+        title="Terminal of the main program"
+        command={["attach", vm.name]}
+        vm={vm}
+        connect={connectMainProgram}
+      />
+    );
   }
-  return <Terminal title="Console" command={["vm", "console", vm.name]} vm={vm} connect={connectConsole} />;
+  return <Terminal title="Serial console" command={["vm", "console", vm.name]} vm={vm} connect={connectConsole} />;
 }
 
 const readsAloud = signal("");

@@ -1,16 +1,17 @@
 // The console of a VM: its log as output, and WriteVMConsole as input.
 import type { Terminal } from "@xterm/xterm";
-import { api } from "../api/client";
+import { api, requireSameVM } from "../api/client";
 import { followLog } from "../api/logs";
 import { problemOf } from "../api/problem";
 import { onInput } from "./input";
 import type { Connect } from "./Terminal";
 
-export const connectConsole: Connect = (screen, { name }, report) => {
+export const connectConsole: Connect = (screen, { name, uid }, report) => {
   const unsent: Uint8Array[] = [];
   async function type(data: Uint8Array) {
     if (unsent.push(data) > 1) return; // one call at a time keeps the order
     try {
+      await requireSameVM({ name, uid });
       for (; unsent.length; unsent.shift())
         await api.guest.writeVMConsole({ name, data: unsent[0] }, { timeoutMs: 5000 });
     } catch (error) {
@@ -27,6 +28,7 @@ export const connectConsole: Connect = (screen, { name }, report) => {
     report,
   );
   return () => {
+    unsent.length = 0;
     stop();
     listeners.forEach((listener) => listener.dispose());
   };

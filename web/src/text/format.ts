@@ -13,7 +13,9 @@ export function bytes(amount: number | bigint = 0) {
 
 export const seconds = (duration?: Duration) => (duration ? Number(duration.seconds) + duration.nanos / 1e9 : 0);
 
-export const count = (n: number, noun: string) => `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+export const number = (n: number | bigint = 0) => n.toLocaleString("en");
+
+export const count = (n: number, noun: string) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
 
 export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 

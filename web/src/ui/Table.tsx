@@ -1,5 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { number } from "../text/format";
 import { plain } from "../text/plain";
 
 interface Props<Row> {
@@ -49,7 +50,7 @@ export function Table<Row>({ label, rows, columns, wide, keyOf, actions, empty =
       </table>
       {rows.length > limit && (
         <button class="quiet more" onClick={() => setLimit(limit + pageSize)}>
-          Show more ({rows.length - limit} left)
+          Show more ({number(rows.length - limit)} left)
         </button>
       )}
     </div>

@@ -17,9 +17,7 @@ export function Placement({ vm: { name } }: { vm: VM }) {
       <Answer to={query}>
         {({ summary, verdicts }) => (
           <>
-            <p>
-              <Prose text={`${summary}.`} />
-            </p>
+            <Summary text={summary} />
             <Table
               label="Hosts"
               rows={verdicts}
@@ -33,13 +31,35 @@ export function Placement({ vm: { name } }: { vm: VM }) {
                       {Math.round(loadPercent)}%<Meter value={loadPercent} max={100} />
                     </div>
                   ),
-                Reasons: (verdict) => verdict.reasons.join("; "),
+                Reasons: (verdict) =>
+                  verdict.reasons.length
+                    ? verdict.reasons.map((reason) => (
+                        <p>
+                          <Prose text={reason} />
+                        </p>
+                      ))
+                    : "",
               }}
             />
           </>
         )}
       </Answer>
     </Section>
+  );
+}
+
+/** The first clause of a summary, and a list of the others. */
+function Summary({ text }: { text: string }) {
+  const [first, ...others] = text.split(/; (?![^(]*\))/).map((clause) => <Prose text={`${clause}.`} />);
+  return (
+    <div>
+      <p>{first}</p>
+      <ul class="remarks">
+        {others.map((clause) => (
+          <li>{clause}</li>
+        ))}
+      </ul>
+    </div>
   );
 }
 

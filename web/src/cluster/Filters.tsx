@@ -1,5 +1,6 @@
 import type { VM } from "@api/vm";
 import { computed } from "@preact/signals";
+import { useEffect, useState } from "preact/hooks";
 import { fleetOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
 import { param } from "../state/route";
@@ -46,11 +47,17 @@ const distinct = (values: string[]) => [...new Set(values)].sort().slice(0, maxO
 
 export function Filters() {
   const names = nodes.value.map((node) => node.name);
+  // An effect is a task of its own. With thousands of VMs, the menus would double the task that renders the boxes.
+  const [{ fleets, labels }, setMenus] = useState({ fleets: [""], labels: [""] });
+  useEffect(
+    () => setMenus({ fleets: distinct(vms.value.map(fleetOf)), labels: distinct(vms.value.flatMap(labelsOf)) }),
+    [vms.value],
+  );
   return (
     <div class="filters" role="search">
       <Search label="Search VMs" />
-      <Choice name="fleet" label="Fleet" none="All fleets" options={distinct(vms.value.map(fleetOf))} />
-      <Choice name="label" label="Label" none="All labels" options={distinct(vms.value.flatMap(labelsOf))} />
+      <Choice name="fleet" label="Fleet" none="All fleets" options={fleets} />
+      <Choice name="label" label="Label" none="All labels" options={labels} />
       <Choice name="state" label="State" none="All states" options={stateCounts.value.map((state) => state.text)} />
       <Choice name="host" label="Host" none="All hosts" options={names} />
       <label class="what-if">

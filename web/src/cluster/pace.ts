@@ -1,4 +1,4 @@
-const tilesPerFrame = 150;
+const tilesPerFrame = 100;
 /** The frame of a box costs about as much as this number of tiles. */
 const boxCost = 10;
 

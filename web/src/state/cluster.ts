@@ -9,7 +9,7 @@ import { api } from "../api/client";
 import { repeat, sleep } from "../api/repeat";
 
 const keptEvents = 2000;
-/** A server sends a heartbeat every 3 s. */
+/** A server sends a heartbeat every 5 s. */
 const silenceMs = 8000;
 const publishMs = 200;
 

@@ -13,7 +13,9 @@ export function bytes(amount: number | bigint = 0) {
 
 export const seconds = (duration?: Duration) => (duration ? Number(duration.seconds) + duration.nanos / 1e9 : 0);
 
-export const number = (n: number | bigint = 0) => n.toLocaleString("en");
+const numberFormat = new Intl.NumberFormat("en");
+
+export const number = (n: number | bigint = 0) => numberFormat.format(n);
 
 export const count = (n: number, noun: string) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
 

@@ -74,7 +74,8 @@ async function* watch() {
 
 export async function startLargeCluster() {
   const dir = mkdtempSync(`${tmpdir()}/blixard-web-`);
-  const status = { quorum: true, leader: "host-0", nodes: times(hostCount, node) };
+  const rehearsal = "Rehearsal: after the loss of any one node, all VMs run again.";
+  const status = { quorum: true, leader: "host-0", rehearsal, nodes: times(hostCount, node) };
   const handler = connectNodeAdapter({
     routes: (router) =>
       router

@@ -43,7 +43,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await web.audit();
     await web.go("vms/box/placement");
     await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Does not fit.*Is cordoned/);
-    await expect(web.row("Hosts", "Chosen")).toContainText(await cluster.hostOf("box"));
+    await expect(web.row("Hosts", /Chosen|Fits|fit/).first()).toContainText(`${await cluster.hostOf("box")}Chosen`);
     await expect(web.state).toHaveText("Running");
     await web.go("nodes");
     await web.act(`Restore ${host}`);

@@ -1,4 +1,4 @@
-// Takes a picture of each view in both themes, and the one for the README.
+// Takes a picture of each view in both themes and in a narrow window, and the one for the README.
 import { sleep } from "../src/api/repeat";
 import { expect, test } from "./harness";
 
@@ -37,10 +37,15 @@ volumes:
 
 test("pictures", async ({ page, web, cluster }) => {
   async function shoot(name: string) {
-    for (const colorScheme of ["light", "dark"] as const) {
+    for (const [look, colorScheme, width] of [
+      ["narrow", "light", 375],
+      ["light", "light", 1280],
+      ["dark", "dark", 1280],
+    ] as const) {
       await page.emulateMedia({ colorScheme });
-      await sleep(800); // for the animations
-      await page.screenshot({ path: `test-results/${name}-${colorScheme}.png` });
+      await page.setViewportSize({ width, height: 800 });
+      await sleep(300); // for the graphs and the terminal
+      await page.screenshot({ path: `test-results/${name}-${look}.png`, animations: "disabled" });
     }
   }
 
@@ -82,21 +87,15 @@ test("pictures", async ({ page, web, cluster }) => {
   await expect(web.row("Plan", "app")).toBeVisible();
   await shoot("deploy");
 
-  await page.setViewportSize({ width: 375, height: 800 });
-  for (const [name, path] of Object.entries({ "narrow-vm": "vms/dev", "narrow-cluster": "" })) {
-    await web.go(path);
-    await shoot(name);
-  }
-  await page.setViewportSize({ width: 1280, height: 800 });
   await web.go("?lose=n3");
   await shoot("what-if");
 
   await web.go("");
   cluster.kill("n3");
   await expect(page.getByRole("timer")).toBeVisible();
-  await shoot("host-lost");
   const { y } = (await page.getByRole("heading", { name: "Latest events" }).boundingBox())!;
   await page.screenshot({ path: "../docs/web.png", clip: { x: 0, y: 0, width: 1280, height: y } });
+  await shoot("host-lost");
   cluster.kill("n2");
   await expect(page.getByRole("alert")).toContainText("No quorum");
   await shoot("no-quorum");

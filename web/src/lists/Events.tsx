@@ -34,7 +34,7 @@ function toneOf({ type }: Event): Tone {
 }
 
 /** Events, with the newest on top. */
-export function EventTable({ events }: { events: Event[] }) {
+export function EventTable({ events, ofOneVM }: { events: Event[]; ofOneVM?: boolean }) {
   return (
     <Table
       label="Events"
@@ -45,10 +45,10 @@ export function EventTable({ events }: { events: Event[] }) {
       columns={{
         Time: (e) => <span class="muted">{time(e.time)}</span>,
         Event: (e) => <Badge tone={toneOf(e)} text={e.type} />,
-        VM: (e) => vmLink(e.vm),
+        VM: (e) => (ofOneVM ? "" : vmLink(e.vm)),
         Node: (e) => hostLink(e.node),
         Message: (e) => e.message,
-        User: (e) => e.principal,
+        User: (e) => e.principal && <span class="muted">{e.principal}</span>,
       }}
     />
   );

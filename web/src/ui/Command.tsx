@@ -11,7 +11,7 @@ export function Copyable({ line }: { line: string }) {
   const [copied, setCopied] = useState("");
   return (
     <div class="command">
-      <code>{line}</code>
+      <code>{line.split(/( )/).map((word, i) => (i % 2 ? word : <span>{word}</span>))}</code>
       <button
         type="button"
         class="quiet"

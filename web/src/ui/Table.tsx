@@ -41,7 +41,9 @@ export function Table<Row>({ label, rows, columns, wide, keyOf, actions, empty =
           {shown.map((row) => (
             <tr key={keyOf?.(row)}>
               {filled.map(([heading, cell]) => (
-                <td class={heading === wide ? "wide" : undefined}>{content(cell(row))}</td>
+                <td class={heading === wide ? "wide" : undefined} data-heading={heading}>
+                  {content(cell(row))}
+                </td>
               ))}
               {actions && <td class="row-actions">{actions(row)}</td>}
             </tr>

@@ -20,7 +20,7 @@ export function Placement({ vm: { name } }: { vm: VM }) {
             <Summary text={summary} />
             <Table
               label="Hosts"
-              rows={verdicts}
+              rows={verdicts.toSorted((a, b) => Number(b.chosen) - Number(a.chosen) || Number(b.fits) - Number(a.fits))}
               wide="Reasons"
               columns={{
                 Host: (verdict) => hostLink(verdict.node),

@@ -87,7 +87,7 @@ function Events({ vm }: { vm: VM }) {
   );
   return (
     <Section title="Events" command={["events", "--vm", vm.name]}>
-      <Answer to={query}>{(events) => <EventTable events={events} />}</Answer>
+      <Answer to={query}>{(events) => <EventTable events={events} ofOneVM />}</Answer>
     </Section>
   );
 }

@@ -91,6 +91,10 @@ export class WebConsole {
       expect
         .soft(await this.page.evaluate(() => document.documentElement.scrollWidth), this.page.url())
         .toBeLessThanOrEqual(width);
+      const cutOff = await this.page
+        .locator(".table")
+        .evaluateAll((tables) => tables.filter((t) => t.scrollWidth > t.clientWidth).map((t) => t.ariaLabel));
+      expect.soft(cutOff, `tables that are cut off at ${this.page.url()}`).toEqual([]);
     }
   }
 }

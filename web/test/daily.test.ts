@@ -46,12 +46,39 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
 test("a form does not change a newer VM with the same name", async ({ page, web, cluster }) => {
   await cluster.createIdle("job");
   await web.go("vms/job/snapshots");
+  await expect(page.locator(".command code")).toHaveText("blixard snapshot list job");
   await web.button("Take snapshot of job").click();
   await cluster.run("vm delete job");
   await cluster.createIdle("job");
   await web.fill({ Name: "late" });
   await web.button("Take snapshot").click();
   await expect(page.getByRole("alert")).toContainText("another VM has its name now");
+});
+
+test("a stop and a rollback ask for the name if they cost data", async ({ page, web, cluster }) => {
+  await cluster.run(`vm create box --no-wait --memory 1TiB --image ${await serveImage()} -- true`); // no host runs it
+  await cluster.run(`vm update box --no-wait --image ${await serveImage()}`);
+  await web.go("vms/box/spec");
+  await web.act("Roll back box to generation 1", { "Type box to confirm": "box" });
+  await expect(page.getByRole("heading", { name: "Generation 3" })).toBeVisible();
+
+  await cluster.createIdle("job", "--set delete_after_end=true");
+  await web.go("vms/job");
+  await web.button("Delete job").click();
+  await expect(page.getByRole("dialog")).toContainText("unnamed volumes");
+  await web.button("Cancel").click();
+  await web.act("Stop job", { "Type job to confirm": "job" });
+  await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
+});
+
+test("a console names the context that the user has chosen", async ({ page, web, cluster }) => {
+  const env = await cluster.user("ann", "viewer");
+  const context = await shell("blixard context list -o name | grep -vx local", env);
+  await web.logIn({ ...env, BLIXARD_CONTEXT: context });
+  await expect(page).toHaveTitle(`Cluster · ${context} · Blixard`);
+  await expect(page.getByRole("banner")).toContainText(context);
+  await web.go("nodes");
+  await expect(page.locator(".command code")).toContainText(`blixard --context=${context} node list`);
 });
 
 test("a rebuild gives a NixOS VM a new generation", async ({ page, web, cluster }) => {

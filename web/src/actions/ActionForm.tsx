@@ -14,7 +14,7 @@ export function ActionForm({ action, close }: { action: Action; close?: () => vo
   const [result, setResult] = useState<VNode>();
   const task = useTask();
   const risk = action.risk?.(values);
-  const requiredName = risk ? action.object : action.destroys;
+  const requiredName = risk ? (action.name ?? action.object) : action.destroys;
 
   function submit(event: Event) {
     event.preventDefault();

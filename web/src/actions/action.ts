@@ -19,11 +19,13 @@ export interface Field {
 export interface Action<Name extends string = string> {
   verb: string;
   object: string;
+  /** The name in the object, if that has further words. */
+  name?: string;
   role: Role;
   effect: string;
   /** The name that the user must type, because data are lost. */
   destroys?: string;
-  /** Returns a warning if these values can cost data. The user must then type the object. */
+  /** Returns a warning if these values can cost data. The user must then type the name of the object. */
   risk?(values: Record<Name, string>): string;
   fields?: Record<Name, Field>;
   command(values: Record<Name, string>): string[];

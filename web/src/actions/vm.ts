@@ -51,7 +51,12 @@ function stop(vm: VM): Action {
   });
   if (!vm.spec?.deleteAfterEnd) return usual;
   const role = editorOf(vm) === Role.ADMIN ? Role.ADMIN : usual.role;
-  return { ...usual, role, destroys: vm.name, effect: "This VM is deleted with its disks when it stops." };
+  return {
+    ...usual,
+    role,
+    destroys: vm.name,
+    effect: "This VM is deleted with its disks and unnamed volumes when it stops.",
+  };
 }
 
 const move = (vm: VM) =>
@@ -126,12 +131,15 @@ const rebuild = (vm: VM) =>
     run: ({ restart }) => api.vm.buildVM({ ...identity(vm), refresh: true, restart: !!restart }),
   });
 
-export const rollBack = (vm: VM, generation: number) =>
+export const rollBack = (vm: VM, generation: number, changesImage: boolean) =>
   action({
     verb: "Roll back",
     object: `${vm.name} to generation ${generation}`,
+    name: vm.name,
     role: editorOf(vm),
     effect: "The earlier spec takes effect at the next start.",
+    risk: () =>
+      changesImage ? "The earlier image has its own writable layer. The files in the current one are left behind." : "",
     fields: { restart: restartField },
     command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--restart", !!restart)],
     run: ({ restart }) => api.vm.rollbackVM({ ...identity(vm), generation, restart: !!restart }),
@@ -142,7 +150,9 @@ const remove = (vm: VM) =>
     verb: "Delete",
     object: vm.name,
     role: editorOf(vm),
-    effect: "The VM and its disks are deleted permanently. Volumes are kept.",
+    effect: vm.spec?.deleteAfterEnd
+      ? "The VM, its disks and its unnamed volumes are deleted permanently."
+      : "The VM and its disks are deleted permanently. Volumes are kept.",
     destroys: vm.name,
     command: () => ["vm", "delete", vm.name],
     run: () => api.vm.deleteVM(identity(vm)),

@@ -8,6 +8,9 @@ export const login = signal<{ token: string; flags: string[] } | null>(
   JSON.parse(localStorage.getItem("login") ?? "null"),
 );
 
+/** Returns the context that the user has named, which tells the consoles of two clusters apart. */
+export const chosenContext = () => login.value?.flags.join("\n").match(/^--context=(.*)/m)?.[1];
+
 // A login URL that is pasted into an open tab does not load the page again by itself.
 addEventListener("hashchange", () => location.hash.startsWith("#login=") && location.reload());
 

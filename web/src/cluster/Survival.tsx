@@ -13,7 +13,9 @@ export function Survival() {
   return (
     <p class={survives ? "note good" : "note warn"}>
       <Prose text={line.replace(/^Rehearsal: /, "")} />
-      {survives && emptied > 0 && ` ${count(emptied, "VM")} would get new disks on another host.`}
+      {survives &&
+        emptied > 0 &&
+        ` ${count(emptied, "VM")} would get new disks after the loss of ${emptied > 1 ? "their" : "its"} host.`}
     </p>
   );
 }

@@ -13,12 +13,12 @@ export function Create({ tab }: { tab: string }) {
   const isFile = mayDeploy && tab === "file";
   if (!hasRole(Role.EDITOR))
     return (
-      <Page title="Create">
+      <Page title="New VM">
         <p class="empty">Only editors and admins may create VMs.</p>
       </Page>
     );
   return (
-    <Page title="Create">
+    <Page title="New VM">
       {mayDeploy && (
         <Tabs
           label="Source"

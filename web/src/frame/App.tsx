@@ -1,7 +1,7 @@
 import { computed } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { ActionDialog } from "../actions/Actions";
-import { login } from "../api/login";
+import { chosenContext, login } from "../api/login";
 import { Cluster } from "../cluster/Cluster";
 import { Create } from "../create/Create";
 import { Events } from "../lists/Events";
@@ -23,10 +23,10 @@ const isOutdated = computed(() => !!outage.value || watchState.value !== "live")
 
 export function App() {
   const [view = "", name = "", tab = ""] = path.value.split("/");
-  const title = view === "vms" ? name : capitalize(view || "cluster");
+  const title = view === "vms" ? name : view === "create" ? "New VM" : capitalize(view || "cluster");
   const main = useRef<HTMLElement>(null);
   useEffect(() => {
-    document.title = `${title} · Blixard`;
+    document.title = [title, chosenContext(), "Blixard"].filter(Boolean).join(" · ");
     main.current?.focus({ preventScroll: true }); // screen readers begin at the new view
     scrollTo(0, 0);
   }, [title]);

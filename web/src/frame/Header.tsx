@@ -1,5 +1,6 @@
 import { Role } from "@api/access";
 import { lateProblem } from "../actions/task";
+import { chosenContext } from "../api/login";
 import { currentAt, watchState } from "../state/cluster";
 import { hasRole, outage, user } from "../state/status";
 import { capitalize, clockTime, enumText } from "../text/format";
@@ -17,7 +18,7 @@ export function Header({ view }: { view: string }) {
       <div class="bar">
         <span class="brand">
           <img src="/icon.svg" alt="" width={16} height={16} />
-          Blixard
+          {chosenContext() ?? "Blixard"}
         </span>
         <Tabs
           label="Views"
@@ -40,7 +41,7 @@ export function Header({ view }: { view: string }) {
           (outage.value ? (
             <button disabled>New VM</button>
           ) : (
-            <a class="button primary" href="#/create">
+            <a class={view === "create" ? "button" : "button primary"} href="#/create">
               New VM
             </a>
           ))}

@@ -22,7 +22,7 @@ export function Snapshots({ vm }: { vm: VM }) {
     ),
   );
   return (
-    <Section title="Snapshots" command={["snapshot", "list"]} tools={<Actions of={[takeSnapshot(vm)]} />}>
+    <Section title="Snapshots" command={["snapshot", "list", vm.name]} tools={<Actions of={[takeSnapshot(vm)]} />}>
       <Answer to={query}>
         {(snapshots) => (
           <Table

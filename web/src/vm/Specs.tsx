@@ -22,7 +22,7 @@ export function Specs({ vm }: { vm: VM }) {
           </Section>
           <Section title="History" command={["vm", "history", vm.name]}>
             {specs.map((spec, i) => (
-              <Generation key={spec.generation} vm={vm} spec={spec} previous={specs[i + 1]} />
+              <Generation key={spec.generation} vm={vm} spec={spec} previous={specs[i + 1]} newest={specs[0]} />
             ))}
           </Section>
         </div>
@@ -31,7 +31,8 @@ export function Specs({ vm }: { vm: VM }) {
   );
 }
 
-function Generation({ vm, spec, previous }: { vm: VM; spec: Spec; previous?: Spec }) {
+function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previous?: Spec; newest?: Spec }) {
+  const changesImage = spec.fields["image.reference"] !== newest?.fields["image.reference"];
   return (
     <div class="panel stack">
       <div class="title-row">
@@ -40,7 +41,7 @@ function Generation({ vm, spec, previous }: { vm: VM; spec: Spec; previous?: Spe
           <span class="muted">{time(spec.generation === 1 ? vm.createTime : previous?.replaceTime)}</span>
           {spec.generation === vm.status?.generation && <Badge tone="good" text="Last started" />}
         </div>
-        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation)]} />
+        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesImage)]} />
       </div>
       {previous && <Differences from={previous} to={spec} />}
     </div>

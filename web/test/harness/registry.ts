@@ -1,9 +1,9 @@
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 
-/** Starts a registry on the loopback, and returns the reference of its only image, which has no files. */
+/** Starts a registry on the loopback, and returns the reference of its only image, which is unique and has no files. */
 export async function serveImage() {
   const blobs = new Map<string, { mediaType: string; data: string }>();
   function add(kind: string, data: string, tag?: string) {
@@ -14,7 +14,10 @@ export async function serveImage() {
   }
   const layer = add("layer.v1.tar", "\0".repeat(1024));
   const rootfs = { type: "layers", diff_ids: [layer.digest] };
-  const config = add("config.v1+json", JSON.stringify({ architecture: "amd64", os: "linux", rootfs }));
+  const config = add(
+    "config.v1+json",
+    JSON.stringify({ architecture: "amd64", os: "linux", author: randomUUID(), rootfs }),
+  );
   add("manifest.v1+json", JSON.stringify({ schemaVersion: 2, config, layers: [layer] }), "1");
 
   const server = createServer(({ url = "" }, response) => {

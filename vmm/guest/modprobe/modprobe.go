@@ -10,6 +10,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -93,13 +94,17 @@ func loadFile(file string) error {
 func CreateDevices(dir string) error {
 	table, err := os.ReadFile(path.Join(dir, "modules.devices"))
 	for line := range strings.Lines(string(table)) {
-		var module, name string
-		var major, minor uint32
-		if _, err := fmt.Sscanf(line, "%s %s c%d:%d", &module, &name, &major, &minor); err != nil {
+		f := strings.Fields(line) // MODULE NAME cMAJOR:MINOR; fmt.Sscanf is slow under emulation
+		if len(f) != 3 || f[2][0] != 'c' {
 			continue
 		}
-		name = path.Join("/dev", name)
-		_, _ = os.MkdirAll(path.Dir(name), 0o755), unix.Mknod(name, unix.S_IFCHR|0o600, int(unix.Mkdev(major, minor))) // both may exist
+		first, second, _ := strings.Cut(f[2][1:], ":")
+		major, _ := strconv.Atoi(first) // package hostkernel has written the numbers
+		minor, _ := strconv.Atoi(second)
+		if parent, _, nested := strings.Cut(f[1], "/"); nested {
+			_ = unix.Mkdir("/dev/"+parent, 0o755) // may exist
+		}
+		_ = unix.Mknod("/dev/"+f[1], unix.S_IFCHR|0o600, int(unix.Mkdev(uint32(major), uint32(minor)))) // may exist
 	}
 	for _, name := range []string{"/dev/net/tun", "/dev/fuse"} {
 		_ = unix.Chmod(name, 0o666) // as with udev; a kernel may lack them

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"runtime"
 	"syscall"
 	"unsafe"
 
@@ -72,7 +71,7 @@ func awaitLaunch(cmd *exec.Cmd, failures io.Reader) error {
 
 // runLauncher executes the program, and returns only after a failure.
 func runLauncher() {
-	runtime.LockOSThread() // each thread has its own capabilities
+	lockThreadForProgram() // each thread has its own capabilities
 	syscall.CloseOnExec(failureFile)
 	step, err := launchProgram()
 	errno := syscall.EINVAL

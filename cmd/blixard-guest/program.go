@@ -56,6 +56,8 @@ func prepareGuest(out *pid1.Console, p boot.Params, token string) *guest {
 	g.system, errs[1] = container.Prepare()
 	g.standby, errs[2] = startStandby() // inherits the limits of Prepare
 	g.err = errors.Join(errs[:]...)
+	runtime.GOMAXPROCS(max(4, runtime.NumCPU())) // so that no goroutine waits for the monitor while another blocks in a system call
+	slowMonitor(os.Getpid())
 	return g
 }
 
@@ -170,7 +172,7 @@ func (n *namespace) startInside(cmd *exec.Cmd) error {
 	<-n.ready
 	started := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never unlocked, so that the changed thread ends with this goroutine
+		lockThreadForProgram() // and never unlocked, so that the changed thread ends with this goroutine
 		if err := unix.Setns(int(n.standby.namespace.Fd()), unix.CLONE_NEWPID); err != nil {
 			started <- fmt.Errorf("enter the namespace of the main program: %v", err)
 			return

@@ -43,6 +43,7 @@ func startStandby() (*standby, error) {
 	if _, err := s.socket.Read(make([]byte, 1)); err != nil {
 		return nil, fmt.Errorf("start the launcher: %w", err)
 	}
+	slowMonitor(s.process.Pid)
 	s.namespace, err = os.Open(fmt.Sprintf("/proc/%d/ns/pid", s.process.Pid))
 	return s, err
 }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// slowMonitor makes the monitor thread of a Go process sleep until the kernel's next tick. That thread sleeps for 20 µs at
+// slowMonitor makes the monitor thread of a Go process sleep until the kernel's next tick. The monitor sleeps for 20 µs at
 // a time, and each sleep programs the guest's timer and switches threads twice. After a failure, the guest is only slower.
 func slowMonitor(pid int) {
 	tasks, _ := os.Open(fmt.Sprintf("/proc/%d/task", pid))

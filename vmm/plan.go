@@ -159,7 +159,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planStop(now, c)
 	case u.stopsForShutdown(c):
 		return u.planShutdown(now, c)
-	case u.needsRestart():
+	case u.needsRestart(), u.stopDeadline != 0 && !u.bootTimedOut: // a stop continues if a later update supersedes its restart
 		// The old instance runs until the new spec is built, because a build may be slow or fail.
 		if u.needsRestore() && u.build.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
 			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "the VM resumes from the snapshot "+w.Restore.Name)

@@ -143,7 +143,8 @@ func (u *Unit) finishInspect(now int64, d Done) {
 // planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
 func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	r := &u.replica
-	mayResume := u.isMigratingOut() || u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
+	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
+	mayResume := wasResumed || u.isMigratingOut() || u.pendingVerb == Snapshot && !u.Want.Paused
 	if !u.isReplica() || len(u.Want.Spec.Networks) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !mayResume {
 		return nil, false
 	}

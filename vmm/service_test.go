@@ -79,3 +79,38 @@ func TestGracePeriodEndsWithdrawal(t *testing.T) {
 	r.wantOrdersAfter(grace, Stop)
 	r.wantOrdersAfter(grace, Kill)
 }
+
+// Seed 1102711: the result of the snapshot arrived before the report that the guest had resumed.
+func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
+	runCases(t, changes{
+		"during": func(*rig) {},
+		"after":  func(r *rig) { r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}}) },
+	}, func(t *testing.T, finish func(*rig)) {
+		r := replicaRig(t)
+		r.reportSockets(0, 80)
+		r.requestSnapshots("3-60")
+		r.wantOrders(Snapshot)
+		r.report.Paused = true
+		r.stopVM()
+		finish(r)
+		r.wantOrders()
+		r.wantReplica("WITHDRAWN")
+		r.wantOrdersAfter(grace, Stop)
+	})
+}
+
+// Seed 1108315: the guest ignored its stop signal, and stayed withdrawn permanently.
+func TestStopIsCompletedAfterItsRestartIsSuperseded(t *testing.T) {
+	for _, policy := range []logv1.RestartPolicy{logv1.RestartPolicy_RESTART_POLICY_ALWAYS, logv1.RestartPolicy_RESTART_POLICY_NEVER} {
+		r := runningRig(t)
+		r.Want.Spec.Restart, r.Want.RestartWhenBuilt = policy, true
+		r.updateSpec()
+		r.wantOrders(Build)
+		r.finishOrder(Build, "")
+		r.wantOrders(Stop)
+		r.Want.RestartWhenBuilt = false
+		r.wantOrdersAfter(grace, Kill)
+		r.endGuest(nil)
+		r.wantOrders(Start)
+	}
+}

@@ -118,7 +118,7 @@ func (ck *accessChecker) onAnswer(w *env, n *newest.State, cmd *logv1.Command, c
 		ck.checkNewKeys(w, n, op.SetAuthority.Authority)
 	case *logv1.Command_RemoveNode:
 		if op.RemoveNode.Evict {
-			ck.onEviction(n)
+			ck.onEviction(n, op.RemoveNode.Name)
 		}
 	case *logv1.Command_Login:
 		t := ck.tokens[cmd.Credential.Token]

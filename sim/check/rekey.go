@@ -10,9 +10,9 @@ import (
 const keysUnknown = "an evicted server does not get the new keys"
 
 // onEviction follows the eviction of a node. A server has seen all tokens.
-func (ck *accessChecker) onEviction(n *newest.State) {
+func (ck *accessChecker) onEviction(n *newest.State, name string) {
 	for _, id := range n.ChangedNodes {
-		if node := n.Nodes[id]; node.GetLost() && node.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+		if node := n.Nodes[id]; node.GetLost() && node.Name == name && node.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
 			ck.evicted, ck.evictedAt = id, n.Index
 			clear(ck.tokens)
 		}

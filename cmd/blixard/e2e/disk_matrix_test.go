@@ -168,6 +168,9 @@ var otherFields = []string{
 }
 
 func TestDiskMatrix(t *testing.T) {
+	if _, err := os.Stat("/dev/kvm"); err != nil && os.Getenv("BLIXARD_MATRIX") != "guests" {
+		t.Skipf("the fake hypervisors need --kvm yes, which requires the device: %v; BLIXARD_MATRIX=guests runs without it", err)
+	}
 	t.Parallel()
 	t.Run("complete", everyCellExists)
 	for _, part := range []struct {

@@ -135,6 +135,8 @@ func (o *Operator) RemoveBy(how *Operation, tries int, then func(removed bool)) 
 	o.RunOp(&op, func(op *Operation) {
 		code := op.Error.GetCode()
 		switch {
+		case code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND && how.Verb == RemoveNode && !o.w.IsRemoved(name) && o.w.Newest.NodeByName(name) != nil:
+			o.RunAfter(time.Second, func() { o.RemoveBy(how, tries, then) }) // a delayed request has added the node meanwhile
 		case !op.Unknown && (op.Error == nil || code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND):
 			o.w.CountEvent("Removed")
 			o.whenGone(name, func() { then(true) })

@@ -6,6 +6,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// BootOverdue is the reason of a VM whose guest has been booting for bootOverdueAfter. A drain does not wait for such a replica.
+const BootOverdue = "BootOverdue"
+
+const bootOverdueAfter = 300 * second
+
 // describeBoot returns the status of a VM whose hypervisor runs. A report never causes an action, because
 // an emergency shell must stay available for repairs.
 func describeBoot(r *logv1.BootReport) (reason, message string) {

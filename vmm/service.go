@@ -35,6 +35,7 @@ type replica struct {
 	mayListen     bool  // the guest listens at some port, or has no agent that could tell
 	listens       bool  // the guest listens at a port that makes it ready
 	overdue       bool  // the guest has had its time to listen
+	bootingSince  int64 // since when the guest reports that it boots, or 0
 	withdrawal
 }
 
@@ -102,6 +103,14 @@ func (u *Unit) planReplica(now int64, c Context) *Action {
 }
 
 func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING }
+
+func (u *Unit) isBootOverdue(now int64) bool {
+	r := &u.replica
+	if r.bootingSince = cmp.Or(r.bootingSince, now); !u.isBooting() {
+		r.bootingSince = 0
+	}
+	return u.isBooting() && !u.waitsUntil(now, r.bootingSince+bootOverdueAfter)
+}
 
 func publishedPorts(spec *logv1.VMSpec) (list []*logv1.PortForward) {
 	for _, i := range spec.GetNetworks() {

@@ -34,6 +34,17 @@ func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
 	r.wantReplica("SERVING")
 }
 
+func TestBootIsOverdueAfterFiveMinutesOfOneBoot(t *testing.T) {
+	r := runningRig(t)
+	r.wantNoOrdersFor(bootOverdueAfter)
+	r.report.Boot = &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}
+	r.deliverReport()
+	r.wantNoOrdersFor(bootOverdueAfter - second)
+	r.wantStatus(logv1.Phase_PHASE_RUNNING, "Booting", "yet")
+	r.wantNoOrdersFor(2 * second)
+	r.wantStatus(logv1.Phase_PHASE_RUNNING, BootOverdue, "5 minutes")
+}
+
 func TestReplicaWithoutPortsWaitsLongerIfItHadOne(t *testing.T) {
 	for hadListened, wait := range map[bool]int64{false: listenWait, true: repeatedListenWait} {
 		r := replicaRig(t)

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 )
 
 var asServing = fields{"Replica": logv1.ReplicaState_REPLICA_STATE_SERVING}
@@ -93,6 +94,13 @@ func TestDrainWaitsForAnotherReplica(t *testing.T) {
 	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", text.WouldMove.With("bee", "") + "; " + text.AwaitsReplica.With("web-1")})
 	s.observe("web-1", asServing)
 	s.wantVM("web-2", fields{"Placement.Leaving": true})
+}
+
+func TestDrainDoesNotWaitForReplicaThatHangsInItsBoot(t *testing.T) {
+	s := drainReplicas(t, "web-1", "web-2")
+	s.observe("web-1", asRemoved)
+	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING, "Reason": vmm.BootOverdue})
+	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", text.WouldMove.With("bee", "") + "; " + text.AwaitsStandIn.With()})
 }
 
 func TestDrainStopsLocalReplicaAfterAnotherHasStarted(t *testing.T) {

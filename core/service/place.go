@@ -26,6 +26,8 @@ func Places(replicas []*logv1.VM, labels func(node uint64) map[string]string) (l
 	return list
 }
 
+const bootOverdue = "BootOverdue" // vmm.BootOverdue
+
 // Relief is what a drain needs before it stops a VM. With the zero value, the VM may stop now.
 type Relief struct {
 	// Await is the name of a replica that must be in service first.
@@ -47,7 +49,8 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 	}
 	for _, r := range others {
 		st := r.GetStatus()
-		isStuck := r.Paused || st.GetPhase() == logv1.Phase_PHASE_UNREACHABLE || st.GetFailures() > 0 || st.GetBuildMessage() != ""
+		isStuck := r.Paused || st.GetPhase() == logv1.Phase_PHASE_UNREACHABLE || st.GetFailures() > 0 || st.GetBuildMessage() != "" ||
+			st.GetReason() == bootOverdue
 		if standsIn(r) || StateOf(r) > down && !isStuck {
 			return Relief{Await: r.Name, Relieved: standsIn(r)}
 		}

@@ -108,7 +108,7 @@ func (p *Plan) tasks() []task {
 		s.add(filter(g.VMs, func(c *Change) bool { return c.Delete }), remove, awaitGone)
 	}
 	kept := filter(all, func(c *Change) bool { return !c.Delete })
-	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() || c.Retag || c.record.Number > p.last.Number }), accept)
+	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() || c.Retag || c.hasNewRelease() }), accept)
 	s.send(p.Cleanup...)
 	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() && c.copies() > 1 }), awaitCopied)
 	s.add(filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() }), awaitStable)

@@ -75,6 +75,10 @@ func (c *Change) Starts() bool { return c.Create || c.Restart }
 
 func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
 
+func (c *Change) hasNewRelease() bool {
+	return c.record.Number > RecordOf(c.Before.GetAnnotations()).Number
+}
+
 // NewPlan returns the plan for a fleet. The arguments stay unchanged. An error is an [*Error].
 func NewPlan(f *Fleet, cluster *Cluster, o Options) (*Plan, error) {
 	p := &Plan{Fleet: f, Options: o, cluster: cluster, taken: map[string]*blixardv1.VM{}, secrets: map[string]string{}}
@@ -464,6 +468,11 @@ func (p *Plan) planRollback() error {
 		}
 		c.Restart = shouldRun(c.Before) && !c.group.Job && (c.Update || c.Pending && c.Before.Status.GetGeneration() != c.Before.Generation)
 		c.record.From, c.Down = 0, c.isInRelease() && isDown(c.Before)
+	}
+	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
+	kept := filter(p.Changes(), func(c *Change) bool { return !c.Delete })
+	if len(kept) > 0 && !slices.ContainsFunc(kept, func(c *Change) bool { return c.record.Number == p.last.Number }) {
+		kept[0].record.Release = Release{Owner: p.last.Owner, Number: p.last.Number}
 	}
 	if p.last.Deleted {
 		p.Notes = append(p.Notes, "The last deploy has also deleted VMs. Only a deploy of the earlier source creates them again.")

@@ -236,6 +236,20 @@ func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
 	}
 }
 
+// Seed 1109043.
+func TestSecondRollbackOfInterruptedDeployChangesNothing(t *testing.T) {
+	c, web := newFake(t, 1), service("web", "w:1")
+	web.Replicas = new(uint32(1))
+	c.expect(shop(web), Options{}, "+data +web-1 up:web-1")
+	*web.Replicas = 2
+	c.expect(shop(web), Options{}, "+web-2 up:web-2")
+	*web.Replicas = 3
+	p, _ := NewPlan(shop(web), &c.Cluster, Options{})
+	c.apply(p.Request(find(p.Changes(), func(c *Change) bool { return c.Create })))
+	c.expect(shop(), Options{Rollback: true}, "-web-3")
+	c.expect(shop(), Options{Rollback: true}, "")
+}
+
 func TestRolloutGivesDependencyALimitedHeadStart(t *testing.T) {
 	c, web := newFake(t, 1), service("web", "w:1")
 	web.DependsOn = []Dependency{{Service: "db", Condition: Started}}

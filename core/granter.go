@@ -217,10 +217,12 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 }
 
 // straysOf returns the live VMs that a host must end after a restore: those that are not placed on it, once the
-// operator has confirmed that the other machines are off. Otherwise all old VMs would wait for their leases.
+// operator has confirmed that the other machines are off, or all old leases have expired. Otherwise all old VMs would
+// wait for their leases, or permanently for a stray that has outlived its shim.
 func (l *leader) straysOf(n *logv1.Node, alive []*logv1.AliveVM) (list []*logv1.Disposal) {
+	areDue := l.state.Meta().OldOff || l.now.Boot-l.electedAt >= l.state.SettledAfter()
 	for _, a := range alive {
-		if l.state.Meta().OldOff && !n.Host.Unsearched && !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
+		if areDue && !n.Host.Unsearched && !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
 			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
 		}
 	}

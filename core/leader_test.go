@@ -137,6 +137,16 @@ func TestRestoredClusterSettlesEarlyIfAllHostsAreAccounted(t *testing.T) {
 	})
 }
 
+// Seed 1103907: a guest has outlived its shim, so no lease ends it.
+func TestRestoredClusterEndsStraysWhenAllLeasesHaveExpired(t *testing.T) {
+	r := newRig(t).with(isRestored)
+	stray := &logv1.Disposal{Uid: "stray", Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: 151}}
+	m := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: 5, Alive: []*logv1.AliveVM{{Uid: stray.Uid, Incarnation: stray.Incarnation}}}
+	r.meta.UncontainedHosts = []uint64{hostID}
+	r.expectNone(r.lead().answerTo(m).GetDisposals())
+	r.expect(r.wait(r.loadState().SettledAfter()).answerTo(m).GetDisposals(), stray)
+}
+
 func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 	const fourth, last = 14, diskRevision + 1
 	server := func(id uint64, state logv1.ServerState) func(*rig) {

@@ -29,12 +29,13 @@ type Snapshot struct {
 
 // snapshotSave is a Snapshot under way.
 type snapshotSave struct {
-	action    vmm.Action
-	actions   *actionQueue
-	guest     *Guest
-	wasPaused bool
-	memory    uint64
-	saved     *Snapshot
+	action      vmm.Action
+	actions     *actionQueue
+	guest       *Guest
+	wasPaused   bool // by its user
+	wasDiskFull bool
+	memory      uint64
+	saved       *Snapshot
 }
 
 // CurrentData returns the number that stands for a guest's current memory and disk content.
@@ -90,7 +91,7 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 		return
 	}
 	g := dir.Guest
-	s := &snapshotSave{action: a, actions: o, guest: g, wasPaused: g.Paused, saved: &Snapshot{UID: a.Snapshot}}
+	s := &snapshotSave{action: a, actions: o, guest: g, wasPaused: g.Paused && !g.DiskFull, wasDiskFull: g.DiskFull, saved: &Snapshot{UID: a.Snapshot}}
 	if !mutant.On("SnapshotWhileRunning") {
 		g.Pause()
 	}
@@ -137,6 +138,9 @@ func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 	}
 	if !gone && !s.wasPaused {
 		g.Resume()
+		if s.wasDiskFull {
+			m.NotifyChange(g.Dir)
+		}
 	}
 	d.reportSnapshot(s.actions, s.action, s.saved, err)
 }

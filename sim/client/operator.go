@@ -192,7 +192,7 @@ func (o *Operator) purgeNode(name string, then func()) {
 func (p *Pool) confirmRefusedBoots() {
 	w := p.w
 	for _, m := range w.Machines {
-		if h := w.Newest.Nodes[m.ID].GetHost(); h.GetRefusedBoot() != "" && h.RefusedBoot == m.BootID && p.ConfirmReboot(m) {
+		if p.operators[m].awaitsRebootConfirmation() && p.ConfirmReboot(m) {
 			w.CountEvent("ConfirmedReboot")
 		}
 	}
@@ -202,12 +202,18 @@ func (p *Pool) confirmRefusedBoots() {
 // ConfirmReboot starts a confirmation if the boot that owns the host's epoch has ended, and reports
 // whether it did.
 func (p *Pool) ConfirmReboot(m *world.Machine) bool {
-	w := p.w
-	h := w.Newest.Nodes[m.ID].GetHost()
-	copied := slices.ContainsFunc(w.Machines, func(c *world.Machine) bool { return c.CloneOf == m })
-	if !m.IsMember || m.CloneOf != nil || copied || h.GetEpoch() == 0 || m.On && h.BootId == m.BootID {
-		return false
-	}
 	o := p.operators[m]
-	return o.StartTask(func() { o.ConfirmOff(m.ID, o.EndTask) })
+	return o.hasOwningBootEnded() && o.StartTask(func() { o.ConfirmOff(m.ID, o.EndTask) })
+}
+
+func (o *Operator) hasOwningBootEnded() bool {
+	m, h := o.m, o.w.Newest.Nodes[o.m.ID].GetHost()
+	copied := slices.ContainsFunc(o.w.Machines, func(c *world.Machine) bool { return c.CloneOf == m })
+	return m.IsMember && m.CloneOf == nil && !copied && h.GetEpoch() != 0 && !(m.On && h.BootId == m.BootID)
+}
+
+// awaitsRebootConfirmation reports whether the machine gets no lease until its operator confirms the reboot.
+func (o *Operator) awaitsRebootConfirmation() bool {
+	refused := o.w.Newest.Nodes[o.m.ID].GetHost().GetRefusedBoot()
+	return refused != "" && refused == o.m.BootID && o.hasOwningBootEnded()
 }

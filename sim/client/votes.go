@@ -13,6 +13,8 @@ func (o *Operator) Promote(then func()) {
 	o.m.TrustAsServer()
 	o.RunOp(&Operation{Verb: Promote, Name: o.m.NodeName}, func(op *Operation) {
 		switch {
+		case op.Error.GetReason() == text.PromoteSilent.Name && o.awaitsRebootConfirmation():
+			o.ConfirmOff(o.m.ID, func() { o.Promote(then) })
 		case op.Unknown || op.Error.GetReason() == text.PromoteSilent.Name || op.Error == nil && !o.m.Server:
 			o.RunAfter(2*time.Second, func() { o.Promote(then) })
 		default:

@@ -88,7 +88,13 @@ func (ck *checker) onEntry(world.EntryApplied) {
 }
 
 func (ck *checker) noteStops(uid string) {
-	for _, g := range ck.RunningGuests[uid] {
+	guests := ck.RunningGuests[uid]
+	if host := ck.ByID(ck.Newest.VMByUID(uid).GetPlacement().GetNodeId()); host != nil {
+		if dir, ok := host.Dirs.Get(uid); ok && dir.Guest != nil && dir.Guest.Halted { // continues if its live move fails
+			guests = append(slices.Clip(guests), dir.Guest)
+		}
+	}
+	for _, g := range guests {
 		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.keepsRunning(g) {
 			ck.stops[g] = &stop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
 		}

@@ -148,6 +148,7 @@ func (ck *volumesChecker) onRestore(w *env) {
 		if m := w.ByID(last.GetNodeId()); followed && m != nil && m.Volumes[v.Uid] != nil && m.ActiveDir(writer.Uid) != nil &&
 			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
 			ck.survivors[v.Name] = m.ID
+			ck.untraceable[v.Uid] = !v.Status.GetMade() && w.Backup.Node(m.ID) == nil
 			return true
 		}
 		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy

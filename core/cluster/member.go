@@ -70,7 +70,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 		n.Host = &logv1.HostState{TunnelAddress: address}
 	}
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.addEvent("NodeAdded", "", n.Name, text.At.With(n.Address))
+	tx.addEvent("NodeAdded", "", n.Name, text.NodeAddress(n.Address))
 	if op.Host {
 		tx.updateLeases()
 	}

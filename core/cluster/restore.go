@@ -178,7 +178,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.raiseLevel()
-	tx.addEvent("NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, n.Address))
+	tx.addEvent("NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
 	if n.Address != old.Address {
 		tx.resendAddresses()
 	}

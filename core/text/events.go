@@ -37,7 +37,8 @@ var (
 	NodeDraining       = define("NodeDraining", "no new VMs are placed here; the existing ones move to other hosts, %[1]s at a time", "")
 	NodeLost           = define("NodeLost", "removed as lost: the node has no vote any more, and can return only as a new node", "")
 	AddressOfOtherNode = define("AddressOfOtherNode", "has no address, because %[1]s is recorded for the node %[2]s; start or remove that node", "")
-	NodeReadmitted     = define("NodeReadmitted", "from generation %[1]s, address %[2]s", "")
+	NodeReadmitted     = define("NodeReadmitted", "from generation %[1]s, %[2]s", "")
+	NodeWithoutAddress = define("NodeWithoutAddress", "without a network address", "")
 	NodeRemoved        = define("NodeRemoved", "removed from the cluster", "")
 	NodeRestored       = define("NodeRestored", "the drain has ended; new VMs are placed here again; moved VMs stay where they are", "")
 	NodeRestoredSilent = define("NodeRestoredSilent",
@@ -78,3 +79,11 @@ var (
 	VolumeNamed           = define("VolumeNamed", "volume %[1]s", "")
 	VolumeNote            = define("VolumeNote", "volume %[1]s: %[2]s", "")
 )
+
+// NodeAddress returns a marker for the address of a node. A node that serves only its own machine has none.
+func NodeAddress(address string) string {
+	if address == "" {
+		return NodeWithoutAddress.With()
+	}
+	return At.With(address)
+}

@@ -80,6 +80,21 @@ func TestPastedComposeUsesNothingLocal(t *testing.T) {
 	}
 }
 
+func TestSyntaxErrorNamesItsLine(t *testing.T) {
+	for rest, want := range map[string]string{
+		"   user: b\n":               "line 5: did not find expected key",
+		"    - b\n":                  "line 5: did not find expected key",
+		"    ports: [80\n    a: b\n": "line 5: did not find expected ',' or ']'",
+		"\tuser: b\n":                "line 5: found a tab character",
+	} {
+		text := "services:\n  a:\n    image: a\n    command: a\n" + rest
+		_, err := Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: %v, want %q", rest, err, want)
+		}
+	}
+}
+
 var rewrite = flag.Bool("rewrite", false, "replace the table of keys in docs/deploy.md")
 
 func TestDocsListComposeKeys(t *testing.T) {

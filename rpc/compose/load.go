@@ -43,13 +43,14 @@ type reader struct {
 	machine   specfile.Machine
 	project   *types.Project
 	documents []document
+	malformed map[string]error // the syntax errors of files, by their relative paths
 	includes  int
 	errors    specfile.Errors
 }
 
 // Load returns the fleet of a project. The error is [specfile.Errors].
 func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Fleet, error) {
-	r := &reader{Fleet: &specfile.Fleet{Dir: filepath.Dir(o.Files[0])}, machine: m}
+	r := &reader{Fleet: &specfile.Fleet{Dir: filepath.Dir(o.Files[0])}, machine: m, malformed: map[string]error{}}
 	defer r.captureWarnings()()
 	if err := r.loadProject(ctx, o); err != nil {
 		r.addLoadError(r.Relative(o.Files[0]), err)

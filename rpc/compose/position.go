@@ -25,6 +25,7 @@ type document struct {
 // readDocuments returns the content of a compose file, and keeps its documents for locate.
 func (r *reader) readDocuments(path string) ([]byte, error) {
 	content, err := r.machine.ReadFile(path)
+	r.malformed[r.Relative(path)] = specfile.SyntaxError(r.Relative(path), content)
 	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
 		var doc yaml.Node
 		if d.Decode(&doc) != nil || len(doc.Content) == 0 { // compose-go reports wrong syntax
@@ -150,6 +151,9 @@ func (r *reader) addLoadError(file string, err error) {
 		path = []string{"services", m[1]}
 	}
 	if m := syntaxInError.FindStringSubmatch(text); m != nil {
+		if r.errors.Add(at, r.malformed[m[1]]) { // compose-go names the start of the enclosing block
+			return
+		}
 		at.File = m[1]
 		at.Line, _ = strconv.Atoi(m[2])
 	} else if found := r.locate(path...); found.Line > 0 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -17,9 +18,12 @@ type Position struct {
 	Field string // such as boot.disks[0].size
 }
 
-// String returns a text such as "web.yaml:4: memory".
+// String returns a text such as "web.yaml:4: memory", or "line 4: memory" for pasted text.
 func (p Position) String() string {
-	if p.Line > 0 {
+	switch {
+	case p.Line > 0 && path.Base(p.File) == pastedName:
+		p.File = fmt.Sprint("line ", p.Line)
+	case p.Line > 0:
 		p.File = fmt.Sprintf("%s:%d", p.File, p.Line)
 	}
 	return join(": ", p.File, p.Field)

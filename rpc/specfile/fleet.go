@@ -119,7 +119,9 @@ type Machine interface {
 type Pasted []byte
 
 // PastedFile is the path of the text of [Pasted].
-const PastedFile = "/pasted/text"
+const PastedFile = "/pasted/" + pastedName
+
+const pastedName = "pasted text"
 
 func (Pasted) Resolve(string) (string, error) {
 	return "", invalid("pasted text can't use local files", "run 'blixard deploy' in the directory of the project")

@@ -7,12 +7,39 @@ import (
 	"io"
 	"iter"
 	"regexp"
-	"strconv"
+	"sort"
 
 	"go.yaml.in/yaml/v3"
 )
 
-var syntaxError = regexp.MustCompile(`(?s)^(?:yaml: )?(?:line (\d+): )?(.*)`)
+var parserPrefix = regexp.MustCompile(`^(?:yaml: )?(?:line \d+: )?`)
+
+// SyntaxError returns the first mistake in the YAML syntax of a file as an [*Error], or nil.
+func SyntaxError(file string, content []byte) error {
+	message := parserMessage(content)
+	if message == "" {
+		return nil
+	}
+	// The parser names a line near the start of the enclosing block. The mistake is in the first line that causes the same message.
+	// The parser treats a block in the first line differently, so an empty line precedes the text.
+	lines := bytes.SplitAfter(append([]byte("\n"), bytes.TrimPrefix(content, []byte("\uFEFF"))...), []byte("\n"))
+	messageUpTo := func(line int) string { return parserMessage(bytes.Join(lines[:line+1], nil)) }
+	whole := messageUpTo(len(lines) - 1)
+	line := sort.Search(len(lines)-1, func(line int) bool { return messageUpTo(line) == whole })
+	message = parserPrefix.ReplaceAllString(message, "")
+	return &Error{Position{File: file, Line: line}, message, "check the YAML syntax, such as indentation, quotes and brackets"}
+}
+
+// parserMessage returns the error of the parser, or "" for valid YAML.
+func parserMessage(content []byte) string {
+	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
+		if err := d.Decode(new(yaml.Node)); errors.Is(err, io.EOF) {
+			return ""
+		} else if err != nil {
+			return err.Error()
+		}
+	}
+}
 
 // parseDocuments returns the documents of a file that are not empty, without aliases and merge keys.
 // Anchors stay valid in later documents, so the VMs of a file can share fields.
@@ -25,9 +52,7 @@ func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) 
 			return docs, nil
 		}
 		if err != nil {
-			m := syntaxError.FindStringSubmatch(err.Error())
-			line, _ := strconv.Atoi(m[1]) // 0 if the parser reports no line
-			return nil, &Error{Position{File: file, Line: line}, m[2], "check the YAML syntax, such as indentation, quotes and brackets"}
+			return nil, SyntaxError(file, content)
 		}
 		if len(doc.Content) == 0 || isNull(doc.Content[0]) {
 			continue

@@ -14,7 +14,7 @@ const spec = "name: job\nprocess: {argv: [/bin/sleep, infinity]}\n";
 test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => {
   await cluster.createIdle("other");
   await plan(web, `${spec}memroy: 64MiB`);
-  await expect(page.getByRole("alert")).toContainText(/:3: .*memory/);
+  await expect(page.getByRole("alert")).toContainText(/^line 3: .*memory/);
   await plan(web, `${spec}memory: 1TiB`);
   await expect(page.getByRole("alert")).toContainText("cannot deploy the VM");
   await expect(web.button("Deploy")).toBeHidden();

@@ -47,7 +47,9 @@ func (s *service) ListSpecs(ctx context.Context, req *webv1.ListSpecsRequest) (*
 		if err != nil {
 			return nil, err
 		}
-		res.Specs = append(res.Specs, &webv1.Spec{Generation: g.Generation, ReplaceTime: g.ReplaceTime, Yaml: string(yaml), Fields: specfile.Flatten(g.Spec)})
+		res.Specs = append(res.Specs, &webv1.Spec{
+			Generation: g.Generation, ReplaceTime: g.ReplaceTime, Yaml: string(yaml), Fields: specfile.Flatten(g.Spec), Layer: g.Layer,
+		})
 	}
 	return res, nil
 }

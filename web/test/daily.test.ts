@@ -56,8 +56,11 @@ test("a form does not change a newer VM with the same name", async ({ page, web,
 });
 
 test("a stop and a rollback ask for the name if they cost data", async ({ page, web, cluster }) => {
-  await cluster.run(`vm create box --no-wait --memory 1TiB --image ${await serveImage()} -- true`); // no host runs it
-  await cluster.run(`vm update box --no-wait --image ${await serveImage()}`);
+  const [first, second] = [await serveImage(), await serveImage()];
+  await cluster.run(`vm create box --no-wait --memory 1TiB --image ${first} -- true`); // no host runs it
+  await cluster.run(`pull ${second}`);
+  await cluster.run(`tag ${second} ${first}`);
+  await cluster.run(`vm update box --no-wait --image ${first}`); // the same name, after its tag has moved
   await web.go("vms/box/spec");
   await web.act("Roll back box to generation 1", { "Type box to confirm": "box" });
   await expect(page.getByRole("heading", { name: "Generation 3" })).toBeVisible();

@@ -3233,6 +3233,8 @@ type VMGeneration struct {
 	Build       *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
 	// As VM.effective_spec. Only set for the generation with which the VM was last started.
 	EffectiveSpec *VMSpec `protobuf:"bytes,5,opt,name=effective_spec,json=effectiveSpec,proto3" json:"effective_spec,omitempty"`
+	// As Program.layer. A rollback to a generation with another layer leaves the files of the present one behind.
+	Layer         uint64 `protobuf:"varint,6,opt,name=layer,proto3" json:"layer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3307,6 +3309,13 @@ func (x *VMGeneration) GetEffectiveSpec() *VMSpec {
 		return x.EffectiveSpec
 	}
 	return nil
+}
+
+func (x *VMGeneration) GetLayer() uint64 {
+	if x != nil {
+		return x.Layer
+	}
+	return 0
 }
 
 type ExplainVMRequest struct {
@@ -4262,7 +4271,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"W\n" +
 	"\x19ListVMGenerationsResponse\x12:\n" +
-	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\x97\x02\n" +
+	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xad\x02\n" +
 	"\fVMGeneration\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
@@ -4271,7 +4280,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\bpackages\x18\x14 \x03(\tR\bpackages\x12=\n" +
 	"\freplace_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12)\n" +
 	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x129\n" +
-	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\"<\n" +
+	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\x12\x14\n" +
+	"\x05layer\x18\x06 \x01(\x04R\x05layer\"<\n" +
 	"\x10ExplainVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"g\n" +

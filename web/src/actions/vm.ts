@@ -131,7 +131,7 @@ const rebuild = (vm: VM) =>
     run: ({ restart }) => api.vm.buildVM({ ...identity(vm), refresh: true, restart: !!restart }),
   });
 
-export const rollBack = (vm: VM, generation: number, changesImage: boolean) =>
+export const rollBack = (vm: VM, generation: number, changesLayer: boolean) =>
   action({
     verb: "Roll back",
     object: `${vm.name} to generation ${generation}`,
@@ -139,7 +139,9 @@ export const rollBack = (vm: VM, generation: number, changesImage: boolean) =>
     role: editorOf(vm),
     effect: "The earlier spec takes effect at the next start.",
     risk: () =>
-      changesImage ? "The earlier image has its own writable layer. The files in the current one are left behind." : "",
+      changesLayer
+        ? "That generation does not use the current writable layer. The files in this layer are left behind."
+        : "",
     fields: { restart: restartField },
     command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--restart", !!restart)],
     run: ({ restart }) => api.vm.rollbackVM({ ...identity(vm), generation, restart: !!restart }),

@@ -31,8 +31,10 @@ export function Specs({ vm }: { vm: VM }) {
   );
 }
 
+const hasImage = (spec?: Spec) => !!spec?.fields["image.reference"];
+
 function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previous?: Spec; newest?: Spec }) {
-  const changesImage = spec.fields["image.reference"] !== newest?.fields["image.reference"];
+  const changesLayer = hasImage(newest) && (!hasImage(spec) || spec.layer !== newest?.layer);
   return (
     <div class="panel stack">
       <div class="title-row">
@@ -41,7 +43,7 @@ function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previo
           <span class="muted">{time(spec.generation === 1 ? vm.createTime : previous?.replaceTime)}</span>
           {spec.generation === vm.status?.generation && <Badge tone="good" text="Last started" />}
         </div>
-        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesImage)]} />
+        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesLayer)]} />
       </div>
       {previous && <Differences from={previous} to={spec} />}
     </div>

@@ -2775,6 +2775,8 @@ class VMGeneration(TypedDict, total=False):
     build: VMBuild
     # As VM.effective_spec. Only set for the generation with which the VM was last started.
     effectiveSpec: VMSpec
+    # As Program.layer. A rollback to a generation with another layer leaves the files of the present one behind.
+    layer: Int64
 
 
 class ExplainVMRequest(TypedDict, total=False):

@@ -2,6 +2,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import { expect, test } from "./harness";
 import type { WebConsole } from "./harness/console";
 import { programPath, shell } from "./harness/program";
+import { serveImage } from "./harness/registry";
 
 async function plan(web: WebConsole, text: string) {
   await web.go("create/file");
@@ -10,6 +11,15 @@ async function plan(web: WebConsole, text: string) {
 }
 
 const spec = "name: job\nprocess: {argv: [/bin/sleep, infinity]}\n";
+
+test("the form for an image leads to a file if the image has no command", async ({ page, web }) => {
+  await web.go("create");
+  await web.fill({ Image: await serveImage(), Name: "box" });
+  await web.button("Create VM").click();
+  await expect(page.getByRole("alert")).toContainText(/^the image .* has no default command.*paste a file/);
+  await page.getByRole("link", { name: "paste a file" }).click();
+  await expect(web.field("Fleet")).toBeVisible();
+});
 
 test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => {
   await cluster.createIdle("other");

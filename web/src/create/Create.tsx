@@ -1,4 +1,5 @@
 import { Role } from "@api/access";
+import { createFromFileURL } from "../state/route";
 import { hasRole } from "../state/status";
 import { Page } from "../ui/Section";
 import { Tabs } from "../ui/Tabs";
@@ -6,7 +7,6 @@ import { FromFile } from "./FromFile";
 import { FromImage } from "./FromImage";
 
 const imageURL = "#/create";
-const fileURL = "#/create/file";
 
 export function Create({ tab }: { tab: string }) {
   const mayDeploy = hasRole(Role.ADMIN);
@@ -22,10 +22,10 @@ export function Create({ tab }: { tab: string }) {
       {mayDeploy && (
         <Tabs
           label="Source"
-          current={isFile ? fileURL : imageURL}
+          current={isFile ? createFromFileURL : imageURL}
           links={[
             ["From an image", imageURL],
-            ["From a file", fileURL],
+            ["From a file", createFromFileURL],
           ]}
         />
       )}

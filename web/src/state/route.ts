@@ -17,5 +17,6 @@ export function setParam(name: string, value: string) {
   hash.value = location.hash;
 }
 
+export const createFromFileURL = "#/create/file";
 export const vmURL = (name: string, tab = "") => `#/vms/${encodeURIComponent(name)}${tab && "/"}${tab}`;
 export const clusterURL = (params: Record<string, string>) => `#/?${new URLSearchParams(params)}`;

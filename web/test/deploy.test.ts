@@ -17,8 +17,12 @@ test("the form for an image leads to a file if the image has no command", async 
   await web.fill({ Image: await serveImage(), Name: "box" });
   await web.button("Create VM").click();
   await expect(page.getByRole("alert")).toContainText(/^the image .* has no default command.*paste a file/);
+  await web.audit();
+  const markOf = (label: string) =>
+    page.locator("label", { hasText: label }).evaluate((e) => getComputedStyle(e, "::after").content);
+  expect(await markOf("Published port")).toBe("none");
   await page.getByRole("link", { name: "paste a file" }).click();
-  await expect(web.field("Fleet")).toBeVisible();
+  expect(await markOf("Fleet")).toContain("required");
 });
 
 test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => {

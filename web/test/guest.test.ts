@@ -29,6 +29,14 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await web.audit();
     await page.keyboard.press("Control+]");
     await expect(page.getByText("Ctrl-] leaves")).toBeFocused();
+    const input = page.locator(".xterm:visible textarea");
+    for (const name of ["Console", "Console", "Shell", "Shell"]) {
+      await page.getByRole("link", { name }).press("Enter");
+      await expect(page.getByRole("link", { name })).toHaveAttribute("aria-current", "page");
+      await expect(input).toBeFocused();
+      await page.keyboard.press("Control+]");
+      await expect(input).not.toBeFocused();
+    }
     await web.go("vms/box/console");
     await web.type("echo console-$((6*7))");
     await expect(web.screen).toContainText("console-42");

@@ -12,12 +12,24 @@ import { connectMainProgram, connectShell } from "./program";
 /** Connects a screen to a VM until the result is called. report gets the reason of an interruption, or nothing after its end. */
 export type Connect = (screen: Screen, vm: VM, report: (problem?: Problem) => void) => () => void;
 
-export const Shell = ({ vm }: { vm: VM }) => (
-  <Terminal title="A new shell in the guest" command={["exec", "-it", vm.name, "sh"]} vm={vm} connect={connectShell} />
+interface Props {
+  vm: VM;
+  /** A visible terminal gets the focus when this value changes. */
+  visit: string;
+}
+
+export const Shell = ({ vm, visit }: Props) => (
+  <Terminal
+    title="A new shell in the guest"
+    command={["exec", "-it", vm.name, "sh"]}
+    vm={vm}
+    visit={visit}
+    connect={connectShell}
+  />
 );
 
 /** The serial console. The program of a container image does not read that, but may have a terminal of its own. */
-export function Console({ vm }: { vm: VM }) {
+export function Console({ vm, visit }: Props) {
   const source = vm.effectiveSpec?.source;
   if (source?.case === "boot" && source.value.program?.terminal) {
     return (
@@ -25,16 +37,31 @@ export function Console({ vm }: { vm: VM }) {
         title="Terminal of the main program"
         command={["attach", vm.name]}
         vm={vm}
+        visit={visit}
         connect={connectMainProgram}
       />
     );
   }
-  return <Terminal title="Serial console" command={["vm", "console", vm.name]} vm={vm} connect={connectConsole} />;
+  return (
+    <Terminal
+      title="Serial console"
+      command={["vm", "console", vm.name]}
+      vm={vm}
+      visit={visit}
+      connect={connectConsole}
+    />
+  );
 }
 
 const readsAloud = signal("");
 
-function Terminal({ title, command, vm, connect }: { title: string; command: string[]; vm: VM; connect: Connect }) {
+function Terminal({
+  title,
+  command,
+  vm,
+  visit,
+  connect,
+}: Props & { title: string; command: string[]; connect: Connect }) {
   const element = useRef<HTMLDivElement>(null);
   const exit = useRef<HTMLParagraphElement>(null);
   const [screen, setScreen] = useState<Screen>();
@@ -53,9 +80,10 @@ function Terminal({ title, command, vm, connect }: { title: string; command: str
     if (!screen) return;
     setProblem(undefined);
     screen.reset();
-    screen.focus();
     return connect(screen, vm, setProblem);
   }, [screen, connect, attempt]);
+
+  useEffect(() => screen?.focus(), [screen, visit, attempt]);
 
   useEffect(() => {
     if (screen) screen.options.screenReaderMode = !!readsAloud.value;

@@ -3,15 +3,18 @@ export function Tabs({
   label,
   links,
   current,
+  onChoose,
 }: {
   label: string;
   links: [text: string, url: string][];
   current: string;
+  /** Called also for the link to the current view. */
+  onChoose?: () => void;
 }) {
   return (
     <nav class="tabs" aria-label={label}>
       {links.map(([text, url]) => (
-        <a key={url} href={url} aria-current={url === current ? "page" : undefined}>
+        <a key={url} href={url} aria-current={url === current ? "page" : undefined} onClick={onChoose}>
           {text}
         </a>
       ))}

@@ -1,5 +1,5 @@
 import type { VM } from "@api/vm";
-import { useRef } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { Actions } from "../actions/Actions";
 import { vmActions } from "../actions/vm";
 import { allPages, api } from "../api/client";
@@ -43,6 +43,8 @@ function Existing({ vm, tab }: { vm: VM; tab: string }) {
   // The shell continues while another tab of the VM is shown.
   const hasShell = useRef(false);
   hasShell.current ||= shown === "shell";
+  const [clicks, setClicks] = useState(0);
+  const visit = `${shown} ${clicks}`;
   return (
     <>
       <div class="stack">
@@ -60,15 +62,16 @@ function Existing({ vm, tab }: { vm: VM; tab: string }) {
           label="VM"
           links={tabs.map((tab) => [capitalize(tab || "overview"), vmURL(vm.name, tab)])}
           current={vmURL(vm.name, shown)}
+          onChoose={() => setClicks(clicks + 1)}
         />
       </div>
       {hasShell.current && (
         <div hidden={shown !== "shell"}>
-          <Shell vm={vm} />
+          <Shell vm={vm} visit={visit} />
         </div>
       )}
       {shown === "" && <Overview vm={vm} samples={samples} />}
-      {shown === "console" && <Console vm={vm} />}
+      {shown === "console" && <Console vm={vm} visit={visit} />}
       {shown === "logs" && <Logs vm={vm} />}
       {shown === "events" && <Events vm={vm} />}
       {shown === "placement" && <Placement vm={vm} />}

@@ -138,7 +138,7 @@ test("a VM that prints HTML and escape sequences does no harm", async ({ page, c
   await expect(web.screen).toContainText("echoed by the guest");
 });
 
-test("snapshots are taken, restored, cloned and deleted", async ({ web, cluster }) => {
+test("snapshots are taken, restored, cloned and deleted", async ({ page, web, cluster }) => {
   await cluster.importDebian();
   await cluster.run("run -dit --name box -m 64m debian:12");
   await web.go("vms/box/snapshots");
@@ -152,6 +152,17 @@ test("snapshots are taken, restored, cloned and deleted", async ({ web, cluster 
   await expect(() => cluster.run("exec twin true")).toPass();
   await web.act("Delete before", { "Type before to confirm": "before" });
   await expect(web.row("Snapshots", "before")).toBeHidden();
+
+  await test.step("the terminals of a stopped VM show only the reason", async () => {
+    await cluster.run("kill box");
+    await expect(web.state).toHaveText("Stopped");
+    for (const tab of ["console", "shell"]) {
+      await web.go(`vms/box/${tab}`);
+      await expect(page.getByRole("alert")).toContainText("box");
+      await web.audit(); // also lets the screen render
+      await expect(web.screen).toHaveText("");
+    }
+  });
 });
 
 test("a forecast, a drain and a move warn of new disks", async ({ page, web, cluster }) => {

@@ -7,14 +7,12 @@ import type { Connect } from "./Terminal";
 
 const argv = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
 const eraseLine = "\r\x1b[K";
+const attachNote = "This is the main program of the VM. Its earlier output is in the logs.\r\n";
 
 export const connectShell: Connect = (...args) =>
   connectProgram("shell", { argv, env: { TERM: "xterm-256color" } }, ...args);
 
-export const connectMainProgram: Connect = (screen, ...args) => {
-  screen.writeln("This is the main program of the VM. Its earlier output is in the logs.");
-  return connectProgram("program", { attach: true }, screen, ...args);
-};
+export const connectMainProgram: Connect = (...args) => connectProgram("program", { attach: true }, ...args);
 
 type Start = Partial<Pick<ExecVMStart, "argv" | "env" | "attach">>;
 
@@ -30,17 +28,27 @@ function connectProgram(noun: string, start: Start, ...[screen, { name, uid }, r
   }
   const acknowledge = () => send();
 
+  let isWaiting = true;
+  function endWait() {
+    if (isWaiting) screen.write(eraseLine);
+    isWaiting = false;
+  }
+
   socket.binaryType = "arraybuffer";
-  socket.onclose = () => report({ message: `The connection to the ${noun} was lost.` });
+  socket.onclose = () => {
+    endWait();
+    report({ message: `The connection to the ${noun} was lost.` });
+  };
   socket.onmessage = ({ data }) => {
     const { part } = fromBinary(ExecVMResponseSchema, new Uint8Array(data));
+    endWait();
     if (part.case === "exit") {
       socket.onclose = null;
       report({ message: part.value.message || `The ${noun} has ended with exit code ${part.value.exitCode}.` });
     } else if (part.value instanceof Uint8Array) {
       screen.write(part.value, acknowledge);
     } else {
-      screen.write(eraseLine, acknowledge); // the program has started
+      screen.write(start.attach ? attachNote : "", acknowledge); // the program has started
     }
   };
 

@@ -41,7 +41,7 @@ export function Logs({ vm }: { vm: VM }) {
       tools={isNixOS(vm) && <Input type="checkbox" label="Log of the build" value={build} onValue={setBuild} />}
     >
       <ProblemNote problem={problem} />
-      {text ? <Log label="Output of the VM" text={text} /> : <p class="empty">No output yet.</p>}
+      {text ? <Log label="Output of the VM" text={text} /> : !problem && <p class="empty">No output yet.</p>}
     </Section>
   );
 }

@@ -189,7 +189,14 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
   await expect(page.getByText("There is no forecast")).toBeVisible();
   await web.audit();
   cluster.kill("n3");
-  await expect(banner).toContainText("No connection");
+  await expect(banner).toContainText(/No connection.*(The node on this machine|The cluster) does not respond/);
+  await web.go("volumes");
+  await expect(page.getByRole("main")).toContainText("Not available now.");
+  await web.audit();
+  await web.go("create/file");
+  await web.fill({ "Compose file or spec file": "{name: a, process: {argv: [/bin/true]}}", Fleet: "shop" });
+  await web.button("Show plan").click();
+  await expect(page.getByRole("main").getByRole("alert")).toContainText(/^The .* does not respond/);
   await web.server.stop();
   await expect(banner).toContainText("'blixard web' does not respond");
 });

@@ -36,7 +36,11 @@ export function App() {
     <>
       <Header view={view} />
       <main ref={main} tabIndex={-1} class={isOutdated.value ? "outdated" : undefined}>
-        {isLoaded.value ? <View view={view} name={name} tab={tab} /> : <h1 class="empty">Waiting for the cluster…</h1>}
+        {isLoaded.value ? (
+          <View view={view} name={name} tab={tab} />
+        ) : (
+          <h1 class="empty">{outage.value ? "The cluster is not available" : "Waiting for the cluster…"}</h1>
+        )}
       </main>
       <footer>
         <a href="/licenses.txt">Licences</a>

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/core/rollout"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy"
 )
 
@@ -101,6 +102,9 @@ func errorDetail(err error) *blixardv1.Error {
 }
 
 func apiError(err error) error {
+	if connect.CodeOf(err) == connect.CodeUnavailable && client.ErrorDetail(err) == nil {
+		return err // the page explains a failed connection
+	}
 	detail := errorDetail(err)
 	if detail == nil {
 		return nil

@@ -32,6 +32,7 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.GuestServiceListVMStatsProcedure, api.Guest.ListVMStats),
 		unary(v1.GuestServiceWriteVMConsoleProcedure, api.Guest.WriteVMConsole),
 		unary(v1.ImageServiceListImagesProcedure, api.Image.ListImages),
+		unary(v1.ImageServiceListKernelsProcedure, api.Image.ListKernels),
 		unary(v1.ImageServiceDeleteImageProcedure, api.Image.DeleteImage),
 		unary(v1.NetworkServiceListNetworksProcedure, api.Network.ListNetworks),
 		unary(v1.NetworkServiceCreateNetworkProcedure, api.Network.CreateNetwork),

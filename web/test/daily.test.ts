@@ -127,6 +127,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   const image = await serveImage();
   await web.act("Pull an image", { Image: image });
   await expect(web.row("Images", image)).toContainText("Container image");
+  await expect(web.row("Images", /guest kernel \d/i)).toHaveCount(3);
   await web.audit();
   await web.act(`Delete ${image}`, { [`Type ${image} to confirm`]: image });
   await expect(web.row("Images", image)).toBeHidden();

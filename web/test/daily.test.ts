@@ -40,6 +40,9 @@ test("a VM passes through all verbs of its life", async ({ page, web, cluster })
   await expect(web.button("Delete")).toBeDisabled();
   await web.audit();
   await page.keyboard.type("b\n");
+  await expect(page.getByRole("heading", { name: "Cluster", exact: true })).toBeVisible();
+  await expect(web.tile("job")).toBeHidden();
+  await web.go("vms/job");
   await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
 });
 
@@ -71,7 +74,7 @@ test("a stop and a rollback ask for the name if they cost data", async ({ page, 
   await expect(page.getByRole("dialog")).toContainText("unnamed volumes");
   await web.button("Cancel").click();
   await web.act("Stop job", { "Type job to confirm": "job" });
-  await expect(page.getByText("The cluster has no VM with this name.")).toBeVisible();
+  await expect(page.getByText("The VM was deleted.")).toBeVisible();
 });
 
 test("a console names the context that the user has chosen", async ({ page, web, cluster }) => {

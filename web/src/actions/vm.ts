@@ -3,6 +3,7 @@ import { DesiredState, type VM } from "@api/vm";
 import { api } from "../api/client";
 import { canCancelMove, canMove, editorOf, hostOf, isNixOS, isRunning, leavesDisks, memoryOf } from "../model/vm";
 import { nodes } from "../state/cluster";
+import { vmURL } from "../state/route";
 import { MiB } from "../text/format";
 import { flag } from "../text/shell";
 import { action, identity, type Action, type Field } from "./action";
@@ -157,5 +158,8 @@ const remove = (vm: VM) =>
       : "The VM and its disks are deleted permanently. Volumes are kept.",
     destroys: vm.name,
     command: () => ["vm", "delete", vm.name],
-    run: () => api.vm.deleteVM(identity(vm)),
+    async run() {
+      await api.vm.deleteVM(identity(vm));
+      if (`${location.hash}/`.startsWith(`${vmURL(vm.name)}/`)) location.replace("#/");
+    },
   });

@@ -25,11 +25,14 @@ import { Specs } from "./Specs";
 
 export function VMPage({ name, tab }: { name: string; tab: string }) {
   const vm = vms.value.find((vm) => vm.name === name);
+  const lastShown = useRef("");
+  if (vm) lastShown.current = name;
   if (vm) return <Existing key={vm.uid} vm={vm} tab={tab} />;
   return (
     <Page title={name}>
       <p class="empty">
-        The cluster has no VM with this name. <a href="#/">Show all VMs</a>
+        {lastShown.current === name ? "The VM was deleted." : "The cluster has no VM with this name."}{" "}
+        <a href="#/">Show all VMs</a>
       </p>
     </Page>
   );

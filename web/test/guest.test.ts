@@ -18,6 +18,8 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(web.row("Disks", "writer")).toContainText("current");
     for (const name of ["CPU", "Memory", "Disk", "Network"])
       await expect(page.getByRole("figure", { name })).toContainText(/\d/);
+    await expect(page.getByRole("figure", { name: "Memory" })).toContainText("with the hypervisor");
+    await expect(page.locator("dl")).toContainText(/128 MiB, plus \d+ MiB for its kernel/);
     await web.audit();
   });
 

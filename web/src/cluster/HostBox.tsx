@@ -60,8 +60,8 @@ function Memory({ box: { node, tiles, reserved } }: { box: Box }) {
   return (
     <div class="gauge">
       <span>{count(tiles.length, "VM")}</span>
-      <span>
-        {bytes(reserved)} of {bytes(capacity)}
+      <span title="The memory of the VMs that are not stopped, with their kernels and agents">
+        {bytes(reserved)} of {bytes(capacity)} reserved
       </span>
       <Meter value={reserved} max={capacity} />
     </div>

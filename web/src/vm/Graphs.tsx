@@ -6,6 +6,8 @@ import type { Metric, Sample } from "./samples";
 
 interface Chart {
   title: string;
+  /** Follows the value of a chart with one metric. */
+  note?: string;
   metrics: Metric[];
   format(value: number): string;
   /** The top of the axis is this value, doubled as often as needed. */
@@ -16,7 +18,7 @@ const perSecond = (value: number) => `${bytes(value)}/s`;
 
 const charts: Chart[] = [
   { title: "CPU", metrics: ["cpu"], format: (value) => `${Math.round(value)}%`, minTop: 100 },
-  { title: "Memory", metrics: ["memory"], format: bytes, minTop: 1 << 20 },
+  { title: "Memory", note: "with the hypervisor", metrics: ["memory"], format: bytes, minTop: 1 << 20 },
   { title: "Disk", metrics: ["read", "written"], format: perSecond, minTop: 2048 },
   { title: "Network", metrics: ["received", "sent"], format: perSecond, minTop: 2048 },
 ];
@@ -64,7 +66,7 @@ function Graph({ chart, samples }: { chart: Chart; samples: Sample[] }) {
         {chart.metrics.map((metric) => (
           <span class="series">
             <b>{sample?.[metric] === undefined ? "–" : chart.format(sample[metric])}</b>{" "}
-            {chart.metrics.length > 1 && metric}
+            {chart.metrics.length > 1 ? metric : chart.note}
           </span>
         ))}
       </figcaption>

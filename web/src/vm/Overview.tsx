@@ -45,10 +45,11 @@ function Details({ vm }: { vm: VM }) {
   const fleet = fleetOf(vm);
   const labels = labelTexts(vm.labels).map((label) => <a href={clusterURL({ label })}>{label}</a>);
   const failure = status?.lastFailure;
+  const kernelMemory = Number(spec?.memoryBytes ?? 0) - memoryOf(vm);
   const details = {
     Runs: plain(sourceOf(vm)),
     Host: hostLink(hostOf(vm)),
-    Size: `${count(spec?.vcpus ?? 0, "vCPU")}, ${bytes(memoryOf(vm))}`,
+    Size: `${count(spec?.vcpus ?? 0, "vCPU")}, ${bytes(memoryOf(vm))}${kernelMemory > 0 ? `, plus ${bytes(kernelMemory)} for its kernel and agent` : ""}`,
     Hypervisor: enumText(Hypervisor, status?.hypervisor).toLowerCase(),
     Health: enumText(HealthState, status?.health),
     "Restart policy": enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),

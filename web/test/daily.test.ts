@@ -205,6 +205,20 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
   await expect(banner).toContainText("'blixard web' does not respond");
 });
 
+test.describe("one machine", () => {
+  test.use({ nodeCount: 1 });
+
+  test("gets neither a warning nor a move", async ({ page, web, cluster }) => {
+    await cluster.createIdle("job");
+    await expect(page.locator(".note.idle")).toContainText("This cluster has one machine.");
+    await expect(web.field("What if you lose")).toBeHidden();
+    await web.audit();
+    await web.tile("job").click();
+    await expect(web.button("Stop job")).toBeVisible();
+    await expect(web.button("Move job")).toBeHidden();
+  });
+});
+
 test("the first paint needs less than 300 KB", async ({ page, web }) => {
   await expect(web.host("n1")).toBeVisible();
   const bytes = await page.evaluate(() =>

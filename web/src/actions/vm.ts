@@ -22,7 +22,7 @@ export function vmActions(vm: VM) {
       power(vm, "Restart", api.vm.restartVM, "The VM shuts down, and starts on the same host with its newest spec."),
     isRunning(vm) && !isPaused && power(vm, "Pause", api.vm.pauseVM, "The guest stops running, and keeps its memory."),
     isPaused && power(vm, "Resume", api.vm.resumeVM, "The guest continues where it was paused."),
-    canMove(vm) && move(vm),
+    canMove(vm) && otherHosts(vm).length > 0 && move(vm),
     canCancelMove(vm) && cancelMove(vm),
     resize(vm),
     isNixOS(vm) && rebuild(vm),
@@ -60,6 +60,9 @@ function stop(vm: VM): Action {
   };
 }
 
+const otherHosts = (vm: VM) =>
+  nodes.value.filter((node) => node.status?.host && node.name !== hostOf(vm)).map((node) => node.name);
+
 const move = (vm: VM) =>
   action({
     verb: "Move",
@@ -72,7 +75,7 @@ const move = (vm: VM) =>
       to: {
         label: "Target",
         placeholder: "The host with the most free resources",
-        options: nodes.value.filter((node) => node.status?.host && node.name !== hostOf(vm)).map((node) => node.name),
+        options: otherHosts(vm),
       },
       offline: { label: "Stop the VM, and start it on the target", type: "checkbox" },
     },

@@ -60,10 +60,12 @@ export function Filters() {
       <Choice name="label" label="Label" none="All labels" options={labels} />
       <Choice name="state" label="State" none="All states" options={stateCounts.value.map((state) => state.text)} />
       <Choice name="host" label="Host" none="All hosts" options={names} />
-      <label class="what-if">
-        What if you lose
-        <Choice name="lose" label="What if you lose" none="no node" options={names} />
-      </label>
+      {names.length > 1 && (
+        <label class="what-if">
+          What if you lose
+          <Choice name="lose" label="What if you lose" none="no node" options={names} />
+        </label>
+      )}
     </div>
   );
 }

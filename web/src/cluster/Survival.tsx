@@ -1,11 +1,17 @@
 import { isRunning, leavesDisks } from "../model/vm";
-import { vms } from "../state/cluster";
+import { nodes, vms } from "../state/cluster";
 import { outage, status } from "../state/status";
 import { count } from "../text/format";
 import { Prose } from "../ui/Prose";
 
 /** One line about the losses that the cluster survives now. */
 export function Survival() {
+  if (nodes.value.length === 1)
+    return (
+      <p class="note idle">
+        This cluster has one machine. With three <a href="#/nodes">nodes</a>, it can survive the loss of one.
+      </p>
+    );
   const line = outage.value ? "" : (status.value?.rehearsal ?? "");
   if (!line) return <p class="note idle">There is no forecast for the loss of a node now.</p>;
   const survives = line.endsWith("all VMs run again.");

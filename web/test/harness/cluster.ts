@@ -4,7 +4,7 @@ import { shell, start, type Env } from "./program";
 
 const cache = process.env.BLIXARD_CACHE ?? `${process.env.XDG_CACHE_HOME ?? `${homedir()}/.cache`}/blixard`;
 
-/** A cluster of 'blixard up', with the nodes n1, n2 and n3. */
+/** A cluster of 'blixard up', with the nodes n1, n2 and so on. */
 export class Cluster {
   private constructor(
     readonly dir: string,
@@ -12,13 +12,17 @@ export class Cluster {
     private readonly stopNodes: () => Promise<void>,
   ) {}
 
-  static async start() {
+  static async start(nodeCount: number) {
     const dir = mkdtempSync(`${tmpdir()}/blixard-web-`);
     const flags = ["--memory=8GiB", "--disk=200GiB", "--vcpus=8", "--kvm=no", "--network-mode=rootless"].map(
       (flag) => `--serve-flag=${flag}`,
     );
     const env = { XDG_CONFIG_HOME: `${dir}/config` };
-    const { match, stop } = await start(["up", "--dir", `${dir}/up`, ...flags], env, /BLIXARD_SERVER=(\S+)\n/);
+    const { match, stop } = await start(
+      ["up", "--dir", `${dir}/up`, `--nodes=${nodeCount}`, ...flags],
+      env,
+      /BLIXARD_SERVER=(\S+)\n/,
+    );
     return new Cluster(dir, { ...env, BLIXARD_SERVER: match[1]! }, stop);
   }
 

@@ -5,9 +5,11 @@ import { WebConsole } from "./console";
 export { expect };
 
 /** Each test gets a new cluster, and a browser that is logged in as its admin. */
-export const test = base.extend<{ cluster: Cluster; web: WebConsole }>({
-  async cluster({}, use) {
-    const cluster = await Cluster.start();
+export const test = base.extend<{ nodeCount: number; cluster: Cluster; web: WebConsole }>({
+  nodeCount: [3, { option: true }],
+
+  async cluster({ nodeCount }, use) {
+    const cluster = await Cluster.start(nodeCount);
     await use(cluster);
     await cluster.stop();
   },

@@ -144,7 +144,8 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await cluster.createIdle("late");
   await expect(web.row("Events", "late").first()).toBeVisible();
   await page.reload();
-  await expect(web.row("Events", "NodeCordoned")).toBeVisible();
+  for (const place of [web.row("Events", "NodeCordoned"), page.getByRole("banner")])
+    await expect(place).toContainText(/(root|user \d+) on n\d/);
   await web.audit();
 });
 

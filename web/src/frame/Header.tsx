@@ -3,7 +3,7 @@ import { lateProblem } from "../actions/task";
 import { chosenContext } from "../api/login";
 import { currentAt, watchState } from "../state/cluster";
 import { hasRole, outage, user } from "../state/status";
-import { capitalize, clockTime, enumText } from "../text/format";
+import { capitalize, clockTime, enumText, userText } from "../text/format";
 import { ProblemNote } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
 import { Prose } from "../ui/Prose";
@@ -27,8 +27,8 @@ export function Header({ view }: { view: string }) {
         />
         <Connection />
         {user.value && (
-          <span class="muted user">
-            {user.value.principal} · {enumText(Role, user.value.role).toLowerCase()}
+          <span class="muted user" title={user.value.principal}>
+            {userText(user.value.principal)} · {enumText(Role, user.value.role).toLowerCase()}
           </span>
         )}
         <button

@@ -2,7 +2,7 @@ import type { Event } from "@api/event";
 import type { Tone } from "../model/vm";
 import { events, nodes } from "../state/cluster";
 import { param } from "../state/route";
-import { time } from "../text/format";
+import { time, userText } from "../text/format";
 import { flag } from "../text/shell";
 import { Badge } from "../ui/Badge";
 import { hostLink, vmLink } from "../ui/links";
@@ -14,7 +14,7 @@ export function Events() {
   const [node, search] = [param("node"), param("q").toLowerCase()];
   const matches = (e: Event) =>
     (!node || e.node === node) &&
-    `${e.type} ${e.vm} ${e.node} ${e.message} ${e.principal}`.toLowerCase().includes(search);
+    `${e.type} ${e.vm} ${e.node} ${e.message} ${e.principal} ${userText(e.principal)}`.toLowerCase().includes(search);
   return (
     <Page title="Events" command={["events", "--follow", ...flag("--node", node)]}>
       <div class="filters" role="search">
@@ -48,7 +48,12 @@ export function EventTable({ events, ofOneVM }: { events: Event[]; ofOneVM?: boo
         VM: (e) => (ofOneVM ? "" : vmLink(e.vm)),
         Node: (e) => hostLink(e.node),
         Message: (e) => e.message,
-        User: (e) => e.principal && <span class="muted">{e.principal}</span>,
+        User: (e) =>
+          e.principal && (
+            <span class="muted" title={e.principal}>
+              {userText(e.principal)}
+            </span>
+          ),
       }}
     />
   );

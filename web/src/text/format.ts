@@ -42,3 +42,7 @@ export const labelTexts = (labels: Record<string, string>) =>
   Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)
     .sort();
+
+/** Returns "root on n1" for the user local/n1/0 of a node's socket. Other names stay as they are. */
+export const userText = (principal: string) =>
+  principal.replace(/^local\/([^/]+)\/(\d+)$/, (_, node, uid) => `${uid === "0" ? "root" : `user ${uid}`} on ${node}`);

@@ -46,6 +46,11 @@ type stop struct {
 func Subscribe(w *world.World, count func(), keepsRunning func(*world.Guest) bool) {
 	ck := &checker{w, count, keepsRunning, map[*world.Guest]*stop{}}
 	world.Observe(w, ck.onEntry)
+	world.Observe(w, func(e world.GuestStarted) {
+		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
+			ck.noteStops(e.Guest.Instance.UID)
+		}
+	})
 	world.Observe(w, ck.onAction)
 	world.Observe(w, ck.onObserved)
 	world.Observe(w, func(world.ClusterLost) { clear(ck.stops) })

@@ -277,7 +277,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			return at("has ended, and must be started again")
 		}
 	default:
-		host := w.ByID(vm.Placement.NodeId)
+		host := w.ByID(vm.Placement.GetNodeId())
 		phase := logv1.Phase_PHASE_RUNNING
 		if vm.Paused {
 			phase = logv1.Phase_PHASE_PAUSED

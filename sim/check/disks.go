@@ -22,7 +22,6 @@ type disksChecker struct {
 	replaced  map[string]*replacedDisk // by uid: those of gaveUp that a guest has written
 	destroyed map[string]bool          // uids of disks whose file a fault has taken
 	deleted   map[string]bool          // uids of VMs that their users have deleted
-	uncertain map[string]bool          // uids of disks that a lost host had not reported when their VM began to require them
 	revived   map[string]bool          // uids of VMs that were deleted after the backup of a restored cluster
 
 	// After a restore:
@@ -72,7 +71,7 @@ func (ck *disksChecker) subscribe(w *env) {
 func newDisksChecker() disksChecker {
 	return disksChecker{
 		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
-		replaced: map[string]*replacedDisk{}, destroyed: map[string]bool{}, uncertain: map[string]bool{},
+		replaced: map[string]*replacedDisk{}, destroyed: map[string]bool{},
 		known: map[string]bool{}, written: map[string]bool{}, found: map[string]uint64{}, reported: map[uint64]bool{},
 	}
 }
@@ -162,7 +161,7 @@ func (ck *disksChecker) recordReport(n *newest.State, m *world.Machine) {
 }
 
 // lacksDisk reports whether a disk that the cluster shows as missing is really not available. The cause
-// must be a fault, the loss or removal of its host, or a limit of restores.
+// must be a fault, the removal of its host, or a limit of restores.
 func (ck *disksChecker) lacksDisk(w *env, vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
 		if m := w.LiveHost(d.NodeId); d.Missing == "" || m.HasDisk(vm.Uid, d) && m.ActiveDir(vm.Uid) != nil {
@@ -173,7 +172,7 @@ func (ck *disksChecker) lacksDisk(w *env, vm *logv1.VM) bool {
 			dir, ok := m.Dirs.Get(vm.Uid)
 			return ok && dir.Vanished[d.Name] != nil // the file was found, and has disappeared since
 		}
-		return ck.destroyed[d.Uid] || ck.uncertain[d.Uid] || w.clients.RemovedAsLost[d.NodeId] || ck.isLostSinceBackup(w, vm, d)
+		return ck.destroyed[d.Uid] || w.clients.RemovedAsLost[d.NodeId] || ck.isLostSinceBackup(w, vm, d)
 	})
 }
 
@@ -251,11 +250,6 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 		}
 	}
 	for _, c := range n.ChangedVMs {
-		if c.Old.GetHostLoss() != nil && c.Old.Placement == nil && !staysOnHost(c.Old) && staysOnHost(c.New) {
-			for _, d := range c.Old.Disks {
-				ck.uncertain[d.Uid] = ck.uncertain[d.Uid] || d.NodeId != 0 && !d.Made && d.WrittenBy == nil
-			}
-		}
 		if c.New.GetDeleting() && !c.New.KeepDisks {
 			ck.deleted[c.New.Uid] = true
 		}

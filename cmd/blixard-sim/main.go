@@ -1,7 +1,7 @@
 // Command blixard-sim runs simulated clusters: one seed, or many in parallel processes until a check
 // fails. The command can shrink a failure to a few lines. `blixard sim` executes it.
 //
-//	blixard-sim run    WORLD [-events] [-until STEP]
+//	blixard-sim run    WORLD [-events] [-follow NAMES] [-until STEP]
 //	blixard-sim soak   -seeds K [-first N] [-jobs J] [-out DIR]
 //	blixard-sim soak   -hours H [-report FILE]
 //	blixard-sim double -seeds K [-against PROGRAM]
@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -97,6 +98,11 @@ func runCommand(args []string) int {
 	f := flag.NewFlagSet("run", flag.ContinueOnError)
 	which := worldFlags(f)
 	events := f.Bool("events", false, "print what happens, without ticks, disk writes and Raft messages")
+	var follow *regexp.Regexp
+	f.Func("follow", "print each change of the VMs, volumes and nodes whose names match this `regexp`", func(s string) (err error) {
+		follow, err = regexp.Compile(s)
+		return err
+	})
 	patience := f.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
 	asJSON := f.Bool("json", false, "print the result as JSON")
 	files, err := parseFlags(f, args)
@@ -112,7 +118,13 @@ func runCommand(args []string) int {
 	}
 	cfg.Patience = *patience
 	start := time.Now()
-	r := sim.Run(cfg)
+	s := sim.New(cfg)
+	defer s.Close()
+	if follow != nil {
+		report.Follow(s.World, follow, os.Stdout)
+	}
+	s.Run()
+	r := s.Result()
 	if *asJSON {
 		if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
 			return reportError(err)

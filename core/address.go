@@ -147,7 +147,7 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 		}
 		if field == setAddressField {
 			cmd := &logv1.Command{}
-			_ = proto.Unmarshal(e.GetData(), cmd) // applyCommand reports an error
+			_ = logv1.Decode(e.GetData(), cmd) // applyCommand reports an error
 			return cmd.GetSetAddress()
 		}
 		data = data[size:]

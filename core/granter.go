@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/votes"
@@ -135,7 +133,7 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 	fresh := slices.Clone(m.Observations)
 	fresh = slices.DeleteFunc(fresh, func(o *logv1.Observation) bool { return o.Sequence <= max(v.proposedSequence, h.Sequence) })
 	facts := m.Facts
-	if facts != nil && proto.Equal(facts, h.Facts) {
+	if facts != nil && logv1.Equal(facts, h.Facts) {
 		facts = nil
 	}
 	ready := l.state.Unrecorded(m.NodeId, m.Prepared)

@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -118,7 +116,7 @@ func (h *host) handleObserved(o Observed) {
 	}
 	if o.Volumes != nil {
 		h.sequence++
-		h.volumes = proto.CloneOf(o.Volumes)
+		h.volumes = logv1.Clone(o.Volumes)
 		h.volumes.Sequence = h.sequence
 		h.needsGrant = true
 	}
@@ -240,7 +238,7 @@ func (h *host) shimIdentity() shim.Host {
 func (h *host) queueObservation(o *logv1.Observation) {
 	if old := h.observations[o.Uid]; old != nil {
 		o.Sequence = old.Sequence
-		if proto.Equal(o, old) {
+		if logv1.Equal(o, old) {
 			return
 		}
 	}

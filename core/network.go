@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/nettable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -48,7 +46,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 		return nil
 	}
 	n := l.state.Node(m.NodeId)
-	if report := nettable.CleanReport(n, m.Network, cluster.Site(l.state)); !proto.Equal(report, n.Host.Network) {
+	if report := nettable.CleanReport(n, m.Network, cluster.Site(l.state)); !logv1.Equal(report, n.Host.Network) {
 		return report
 	}
 	return nil

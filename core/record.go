@@ -37,7 +37,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 	case Tick:
 		r.Kind = "Tick"
 	case Receive:
-		r.Kind, r.Message = "Receive", encodeMessage(Message{Envelope: proto.CloneOf(in.Envelope), Raft: in.Raft}.Pack())
+		r.Kind, r.Message = "Receive", encodeMessage(Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack())
 		r.Sender = in.Sender
 	case PeerLost:
 		r.Kind, r.Number = "PeerLost", in.Peer

@@ -290,7 +290,7 @@ func (s *server) handleWrote(seq uint64) error {
 // on disk with it.
 func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	var records logv1.Snapshot
-	if err := proto.Unmarshal(snap.GetData(), &records); err != nil {
+	if err := logv1.Decode(snap.GetData(), &records); err != nil {
 		return nil, fmt.Errorf("core: decode a snapshot: %w", err)
 	}
 	state, err := cluster.Load(func(yield func(k, v []byte) bool) {
@@ -406,7 +406,7 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 		return
 	}
 	cmd := &logv1.Command{}
-	if err := proto.Unmarshal(e.GetData(), cmd); err != nil {
+	if err := logv1.Decode(e.GetData(), cmd); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)

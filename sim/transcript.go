@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fault"
@@ -120,7 +118,7 @@ func Record(cfg Config) (Transcript, Result) {
 // buildTranscript returns the transcript of the run so far.
 func (s *Simulation) buildTranscript() Transcript {
 	t := Transcript{Config: s.config}
-	t.Config.Settings = proto.CloneOf(s.config.Settings)
+	t.Config.Settings = logv1.Clone(s.config.Settings)
 	t.Config.Script = append([]fault.Step{}, s.Faults.Steps...)
 	t.Config.Log, t.Config.Record, t.Config.Profile = nil, false, ""
 	mix := *s.config.Mix

@@ -3,8 +3,6 @@ package vmm
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -64,7 +62,7 @@ func (u *Unit) withMadeDisks(w *logv1.Assignment) *logv1.Assignment {
 	if !slices.ContainsFunc(w.Disks, seen) {
 		return w
 	}
-	w = proto.CloneOf(w)
+	w = logv1.Clone(w)
 	for _, d := range w.Disks {
 		d.Made = d.Made || seen(d)
 	}

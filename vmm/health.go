@@ -3,8 +3,6 @@ package vmm
 import (
 	"net/netip"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -57,7 +55,7 @@ func resolveProbe(h *logv1.Health, interfaces []*logv1.InterfaceConfig) *logv1.H
 	}
 	for _, c := range interfaces {
 		if a, err := netip.ParsePrefix(c.Address); err == nil {
-			if h = proto.CloneOf(h); h.GetTcp() != nil {
+			if h = logv1.Clone(h); h.GetTcp() != nil {
 				h.GetTcp().Host = a.Addr().String()
 			} else {
 				h.GetHttp().Host = a.Addr().String()

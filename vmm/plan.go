@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -562,7 +560,7 @@ func (u *Unit) fallbackSpec() *logv1.Generation {
 // fallbackAssignment returns a copy of the assignment with the fallback spec. The copy keeps the
 // previous run generation, so a requested restart still happens once the newest spec is built.
 func (u *Unit) fallbackAssignment() *logv1.Assignment {
-	a := proto.Clone(u.Want).(*logv1.Assignment)
+	a := logv1.Clone(u.Want)
 	f := a.Fallback
 	a.Spec, a.SpecGeneration, a.Pins, a.Runner, a.Fallback, a.Fresh = f.Spec, f.SpecGeneration, f.Pins, f.Runner, nil, false
 	if u.incarnation == a.Incarnation.GetIndex() && u.runGeneration != 0 {

@@ -17,7 +17,7 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
 	}
-	m := copyMeta(s.meta)
+	m := logv1.Shallow(s.meta)
 	m.Applied, m.AppliedTerm = index, term
 	m.LoggedTime = max(m.LoggedTime, cmd.GetLoggedTime())
 	s.meta = m

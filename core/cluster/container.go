@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
@@ -105,7 +103,7 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	r.Container.References = slices.Concat(r.Container.References, old.GetContainer().GetReferences())
 	slices.Sort(r.Container.References)
 	r.Container.References = slices.Compact(r.Container.References)
-	if !proto.Equal(r, old) {
+	if !logv1.Equal(r, old) {
 		tx.putArtifact(r)
 	}
 	return artifactResponse(r)

@@ -77,7 +77,7 @@ func TestCopiesHaveAllFields(t *testing.T) {
 	}
 	checkCopied(t, vm.ProtoReflect(), copyVM(vm).ProtoReflect())
 	checkCopied(t, node.ProtoReflect(), copyNode(node).ProtoReflect())
-	checkCopied(t, meta.ProtoReflect(), copyMeta(meta).ProtoReflect())
+	checkCopied(t, meta.ProtoReflect(), logv1.Shallow(meta).ProtoReflect())
 	oldVM, oldNode := clone(vm), clone(node)
 	v, n := copyVM(vm), copyNode(node)
 	for _, m := range []proto.Message{v.Placement, v.Runner, n.Host.Allocated} {
@@ -97,12 +97,12 @@ func TestCopiesKeepFieldsApart(t *testing.T) {
 	}
 	for _, part := range []proto.Message{vm, vm.Placement, node, node.Host, node.Host.Allocated, meta} {
 		m := part.ProtoReflect()
-		for f, value := range clone(part).ProtoReflect().Range {
+		for f, value := range proto.CloneOf(part).ProtoReflect().Range {
 			if f.Message() != nil && !f.IsList() {
 				value = m.Get(f) // the later parts are in these messages
 			}
 			m.Clear(f)
-			wantList[proto.Message](t, []proto.Message{copyVM(vm), copyNode(node), copyMeta(meta)}, vm, node, meta)
+			wantList[proto.Message](t, []proto.Message{copyVM(vm), copyNode(node), logv1.Shallow(meta)}, vm, node, meta)
 			m.Set(f, value)
 		}
 	}

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/owndisk"
@@ -74,7 +72,7 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 		d.Parallel = op.Parallel
 	}
 	d.StopLocal = d.StopLocal || op.StopLocal
-	if old.Drain != nil && proto.Equal(d, old.Drain) {
+	if old.Drain != nil && logv1.Equal(d, old.Drain) {
 		return nodeResponse(old)
 	}
 	if old.Drain == nil {

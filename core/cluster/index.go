@@ -194,6 +194,11 @@ func (s *State) reindexKey(old, now, record string) {
 }
 
 func (s *State) reindexNode(o, n *logv1.Node) {
+	if n != nil {
+		s.idx.NodeByID.Set(n.Id, n)
+	} else {
+		s.idx.NodeByID.Delete(o.Id)
+	}
 	if o.GetName() != n.GetName() {
 		if o != nil {
 			s.idx.NodeByName.Delete(o.Name)

@@ -18,7 +18,7 @@ func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(bef
 	t.Helper()
 	store := func(s *State, index uint64, m M) *State {
 		if s.meta.Applied = index; m.ProtoReflect().IsValid() {
-			s.lastTx().putRecord(key, clone(m))
+			s.lastTx().putRecord(key, proto.CloneOf(m))
 		} else {
 			s.lastTx().deleteRecord(key)
 		}

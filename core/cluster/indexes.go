@@ -4,6 +4,7 @@ import (
 	"reflect"
 
 	"github.com/blixard/blixard/core/sorted"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // indexes declares every index of the state. Each comment lists the parts of the key, in order,
@@ -20,11 +21,12 @@ type indexes struct {
 	MigratingVMs    sortedIndex[string, struct{}] // name of a VM in a live migration
 	PreparedRunners sortedIndex[string, struct{}] // node, VM uid
 
-	NodeByName       sortedIndex[string, uint64]   // node name -> id
-	OwnerByPublicKey sortedIndex[string, string]   // public key -> record key of its node or user
-	Servers          sortedIndex[uint64, struct{}] // node
-	HostsByLoad      sortedIndex[string, uint64]   // load, node -> id of a schedulable host, emptiest first
-	DrainedNodes     sortedIndex[uint64, struct{}] // node that is drained or shuts down
+	NodeByID         sortedIndex[uint64, *logv1.Node] // the records again, because each message looks up its sender
+	NodeByName       sortedIndex[string, uint64]      // node name -> id
+	OwnerByPublicKey sortedIndex[string, string]      // public key -> record key of its node or user
+	Servers          sortedIndex[uint64, struct{}]    // node
+	HostsByLoad      sortedIndex[string, uint64]      // load, node -> id of a schedulable host, emptiest first
+	DrainedNodes     sortedIndex[uint64, struct{}]    // node that is drained or shuts down
 
 	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key
 	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key

@@ -340,7 +340,7 @@ func (d *driver) checkNothingOverlooked() string {
 		return ""
 	}
 	s, why := d.Freeze(), ""
-	s.meta = copyMeta(s.meta)
+	s.meta = logv1.Shallow(s.meta)
 	s.lastTx().retryPending()
 	s.Apply(d.index+1, d.term, commandOf(&logv1.PlaceOp{}))
 	s.Events(d.index, func(e *logv1.Event) bool {

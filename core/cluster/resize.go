@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -31,7 +29,7 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 		if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
 			as.MemoryMib, as.Vcpus = vm.Spec.GetMemoryMib(), vm.Spec.GetVcpus()
 		}
-		if vmspec.SameGuest(as, vm.Spec) && proto.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath() {
+		if vmspec.SameGuest(as, vm.Spec) && logv1.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath() {
 			return g
 		}
 	}

@@ -103,7 +103,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 	default:
 		return nil, fmt.Errorf("%w: the state has a record %q that this version does not support", ErrBehind, key)
 	}
-	if err := proto.Unmarshal(value, m); err != nil {
+	if err := logv1.Decode(value, m); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
 	}
 	return m, nil

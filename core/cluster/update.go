@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/layers"
@@ -182,8 +180,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
-	if !c.fresh && proto.Equal(old.Spec, next.Spec) && proto.Equal(old.Pins, next.Pins) {
-		if !c.validateOnly && !proto.Equal(records.WrittenSpec(old), records.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
+	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) {
+		if !c.validateOnly && !logv1.Equal(records.WrittenSpec(old), records.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
 			tx.putRecord(vmKey(old.Name), old)
 		}

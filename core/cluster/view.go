@@ -97,7 +97,10 @@ func (s *State) VMs(after string, f func(*logv1.VM) bool) {
 }
 
 // Node returns a node by its id, or nil.
-func (s *State) Node(id uint64) *logv1.Node { return getRecord[*logv1.Node](s, nodeKey(id)) }
+func (s *State) Node(id uint64) *logv1.Node {
+	n, _ := s.idx.NodeByID.Get(id)
+	return n
+}
 
 // NodeByName returns a node by its name, or nil.
 func (s *State) NodeByName(name string) *logv1.Node {

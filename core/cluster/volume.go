@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
@@ -473,7 +471,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 			if !r.Absent && len(news.Orphans) < maxOrphans {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !isStaleInventory(v, inv.Revision) && (!proto.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
+		case !isStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -489,7 +487,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 		}
 		return true
 	})
-	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return proto.Equal(a, b) })
+	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) })
 	if same && len(news.Changed) == 0 && len(news.Gone) == 0 {
 		return nil
 	}
@@ -555,7 +553,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			continue
 		}
 		v := clone(old)
-		if v.Status = reportedStatus(old, r); proto.Equal(v.Status, old.Status) && !confirmsArrival(old, r) && !arrivedAfterBackup(old, r) {
+		if v.Status = reportedStatus(old, r); logv1.Equal(v.Status, old.Status) && !confirmsArrival(old, r) && !arrivedAfterBackup(old, r) {
 			continue
 		}
 		tx.recordArrival(v, r)

@@ -3,8 +3,6 @@ package copies
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -60,11 +58,11 @@ type Edit struct {
 
 // Edit begins to change a volume in the entry of the site.
 func (s Site) Edit(v *logv1.ClusterVolume) *Edit {
-	return &Edit{Volume: proto.CloneOf(v), site: s, old: v}
+	return &Edit{Volume: logv1.Clone(v), site: s, old: v}
 }
 
 // IsChanged reports whether the volume differs from the one that the edit began with.
-func (e *Edit) IsChanged() bool { return !proto.Equal(e.old, e.Volume) }
+func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
 // Reorder sends new orders to all hosts of the volume. The new version voids each proposal which is under way.
 func (e *Edit) Reorder() {

@@ -119,7 +119,7 @@ func (s Site) recordProbe(f *logv1.FloatingAddress) (Change, bool) {
 	if f.Verified || r == nil {
 		return Change{}, false
 	}
-	f = proto.CloneOf(f)
+	f = logv1.Clone(f)
 	if r.UsedBy != "" {
 		f.UsedBy, f.NodeId = r.UsedBy, 0
 		return Change{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
@@ -139,7 +139,7 @@ func (s Site) move(f *logv1.FloatingAddress) (Change, bool) {
 	if best == nil {
 		for n := range s.Nodes { // the owner may have been off during the probe
 			if standing(n) == ready && hasAddress(n, a) {
-				f = proto.CloneOf(f)
+				f = logv1.Clone(f)
 				f.UsedBy, f.NodeId = n.Name, 0
 				return Change{f, "AddressInUse", n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 			}
@@ -148,7 +148,7 @@ func (s Site) move(f *logv1.FloatingAddress) (Change, bool) {
 	if best == nil && (has > unfit || f.NodeId == 0) {
 		return Change{}, false
 	}
-	f = proto.CloneOf(f)
+	f = logv1.Clone(f)
 	if f.NodeId = best.GetId(); best == nil {
 		return Change{f, "AddressUnassigned", old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
 	}

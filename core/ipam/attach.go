@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -35,7 +33,7 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 			}
 			var err *logv1.Error
 			if j := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, w) }); j >= 0 {
-				list[i], unused = proto.CloneOf(unused[j]), slices.Delete(unused, j, j+1)
+				list[i], unused = logv1.Clone(unused[j]), slices.Delete(unused, j, j+1)
 			} else if list[i], err = x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks); err != nil {
 				return nil, err
 			}

@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -210,7 +208,7 @@ func errPublished(field string, p *logv1.PortForward, o publication) *logv1.Erro
 }
 
 func sameHostPorts(a, b *logv1.PortForward) bool {
-	return a.Address == b.Address && proto.Equal(vmspec.HostPorts(a), vmspec.HostPorts(b))
+	return a.Address == b.Address && logv1.Equal(vmspec.HostPorts(a), vmspec.HostPorts(b))
 }
 
 // checkNodes refuses the port of a node, and an address at which no host would offer the ports. Hosts would also
@@ -242,7 +240,7 @@ func (x *Index) updateConflicts(old, now *logv1.Node) {
 	}
 	for _, c := range now.GetHost().GetNetwork().GetPortConflicts() {
 		list, _ := x.conflicts.Get(conflictKey(c.VmUid, now.Id))
-		c = proto.CloneOf(c)
+		c = logv1.Clone(c)
 		c.Node = now.Name
 		x.conflicts.Set(conflictKey(c.VmUid, now.Id), append(slices.Clip(list), c))
 	}
@@ -289,9 +287,9 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 	case old.Spec.Bridge != "" || old.Spec.Internal:
 		return nil, errState("", text.HostPortsUnfiltered, old.Name)
 	}
-	n := proto.CloneOf(old)
+	n := logv1.Clone(old)
 	for _, r := range withDefaults(op.Ports) {
-		switch i := slices.IndexFunc(n.Spec.HostPorts, func(o *logv1.PortRange) bool { return proto.Equal(o, r) }); {
+		switch i := slices.IndexFunc(n.Spec.HostPorts, func(o *logv1.PortRange) bool { return logv1.Equal(o, r) }); {
 		case op.Remove && i < 0:
 			return nil, errState("", text.HostPortNotAllowed, n.Name, vmspec.FormatPorts(r))
 		case op.Remove:

@@ -4,8 +4,6 @@ import (
 	"encoding/binary"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -71,7 +69,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		own = append(own, numberOf(a.Address))
 	}
 	for i := range list {
-		a, service := proto.CloneOf(list[i]), vm.Spec.GetService()
+		a, service := logv1.Clone(list[i]), vm.Spec.GetService()
 		list[i], a.ServiceAddress, a.ServiceAddress6 = a, "", ""
 		if service == "" || !IsRouted(a) || i >= len(vm.Spec.Networks) {
 			continue

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -78,7 +76,7 @@ func (c Change) Rollback(g *logv1.Generation) *logv1.Generation {
 	if was == nil || g.WrittenSpec.GetContainer() == nil {
 		return g
 	}
-	g = proto.CloneOf(g)
+	g = logv1.Clone(g)
 	p := programOf(g.Spec)
 	if p.KeptLayers = was.KeptLayers; p.Layer == was.Layer {
 		return g

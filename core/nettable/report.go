@@ -8,8 +8,6 @@ import (
 	"strings"
 	"unicode"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -100,7 +98,7 @@ func head[T any](list []T, n int) []T { return list[:min(len(list), n)] }
 func ChangedConflicts(a, b *logv1.HostNetwork) (uids []string) {
 	for _, pair := range [][2]*logv1.HostNetwork{{a, b}, {b, a}} {
 		for _, c := range pair[0].GetPortConflicts() {
-			if !slices.ContainsFunc(pair[1].GetPortConflicts(), func(o *logv1.PortConflict) bool { return proto.Equal(o, c) }) {
+			if !slices.ContainsFunc(pair[1].GetPortConflicts(), func(o *logv1.PortConflict) bool { return logv1.Equal(o, c) }) {
 				uids = append(uids, c.VmUid)
 			}
 		}

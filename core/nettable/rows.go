@@ -55,7 +55,7 @@ func sameEndpoint(a, b *logv1.VM) bool {
 		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
 		return true
 	}
-	return proto.Equal(endpointOf(a), endpointOf(b))
+	return logv1.Equal(endpointOf(a), endpointOf(b))
 }
 
 func samePeer(a, b *logv1.Node) bool {
@@ -64,7 +64,7 @@ func samePeer(a, b *logv1.Node) bool {
 	}
 	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost &&
 		slices.Equal(a.MachineAddresses, b.MachineAddresses) ||
-		proto.Equal(peerOf(a, nil), peerOf(b, nil))
+		logv1.Equal(peerOf(a, nil), peerOf(b, nil))
 }
 
 func isSuspect(n *logv1.Node) bool {

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -53,7 +51,7 @@ func Find(vm *logv1.VM, name string) *logv1.VMDisk {
 func Change(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
 	disks := make([]*logv1.VMDisk, 0, len(vm.Disks))
 	for _, d := range vm.Disks {
-		disks = append(disks, f(proto.CloneOf(d)))
+		disks = append(disks, f(logv1.Clone(d)))
 	}
 	vm.Disks = disks
 }

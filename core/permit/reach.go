@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -165,9 +163,9 @@ func changesProgram(old, next *logv1.ContainerConfig) bool {
 	if old == nil || next == nil {
 		return false
 	}
-	old, next = proto.CloneOf(old), proto.CloneOf(next)
+	old, next = logv1.Clone(old), logv1.Clone(next)
 	old.References, next.References, old.ManifestDigest, next.ManifestDigest = nil, nil, "", ""
-	return !proto.Equal(old, next)
+	return !logv1.Equal(old, next)
 }
 
 // oversteps reports whether a spec writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
@@ -178,7 +176,7 @@ func oversteps(s Records, spec, old *logv1.VMSpec) bool {
 		return true
 	}
 	h, was := spec.GetHealth(), old.GetHealth()
-	approved := probesElsewhere(old) && proto.Equal(h.GetTcp(), was.GetTcp()) && proto.Equal(h.GetHttp(), was.GetHttp())
+	approved := probesElsewhere(old) && logv1.Equal(h.GetTcp(), was.GetTcp()) && logv1.Equal(h.GetHttp(), was.GetHttp())
 	return probesElsewhere(spec) && !approved
 }
 

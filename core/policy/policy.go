@@ -39,7 +39,7 @@ func (e InvalidError) Error() string { return text.Sentence(string(e)) }
 func Complete(given *logv1.Settings) (*logv1.Settings, error) {
 	s, d := &logv1.Settings{}, Defaults()
 	if given != nil {
-		s = proto.CloneOf(given)
+		s = logv1.Clone(given)
 	}
 	for _, f := range settingsOf(s) {
 		if *f.value == 0 {
@@ -113,7 +113,7 @@ func Merge(old, given *logv1.Settings) (*logv1.Settings, error) {
 	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
 		return nil, InvalidError(text.LevelIsAutomatic.With(l))
 	}
-	next := proto.CloneOf(old)
+	next := logv1.Clone(old)
 	proto.Merge(next, given)
 	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
 	next, err := Complete(next)

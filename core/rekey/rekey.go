@@ -55,7 +55,7 @@ func Replace(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index
 	if keys.Revision != old.GetRevision() || Listener(old, node) != nil {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
 	}
-	a := proto.CloneOf(keys)
+	a := logv1.Clone(keys)
 	a.Revision, a.Evictions = index, nil
 	for _, e := range old.GetEvictions() {
 		a.Evictions = append(a.Evictions, &logv1.Eviction{Name: e.Name, NodeId: e.NodeId, KeysReplaced: true})

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/command"
@@ -89,7 +88,7 @@ func (s Site) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string, inde
 	if old != nil && !op.Replace {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.SecretExists, op.Name)
 	} else if old != nil {
-		next = proto.CloneOf(old)
+		next = logv1.Clone(old)
 	}
 	if !bytes.Equal(next.Encrypted, op.Encrypted) {
 		next.Encrypted, next.UpdateTime = op.Encrypted, now
@@ -102,7 +101,7 @@ func (s Site) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string, inde
 	if err := vmspec.ValidateAnnotations("annotations", next.Annotations); err != nil {
 		return nil, err
 	}
-	if proto.Equal(old, next) {
+	if logv1.Equal(old, next) {
 		return old, nil
 	}
 	next.Revision = index
@@ -123,7 +122,7 @@ func (s Site) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) || checkSealed(op.Name, op.Encrypted) != nil {
 		return nil
 	}
-	next := proto.CloneOf(old)
+	next := logv1.Clone(old)
 	next.Encrypted = op.Encrypted
 	return next
 }
@@ -154,7 +153,7 @@ func Names(vms []*logv1.VM) (names []string) {
 
 // Response returns the answer to a change. The state keeps answers after a deletion, so they lack the value.
 func Response(r *logv1.Secret) *logv1.Response {
-	r = proto.CloneOf(r)
+	r = logv1.Clone(r)
 	r.Encrypted = nil
 	return &logv1.Response{Result: &logv1.Response_Secret{Secret: r}}
 }

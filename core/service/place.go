@@ -3,8 +3,6 @@ package service
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -59,7 +57,7 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 	if len(vm.Spec.Volumes)+len(vm.Spec.Shares) > 0 || len(vm.Spec.Networks) == 0 || StateOf(vm) == portless || vm.StandInFor != "" {
 		return Relief{}
 	}
-	spec := proto.CloneOf(vm.Spec)
+	spec := logv1.Clone(vm.Spec)
 	spec.Labels, spec.Prebuild, spec.Copies, spec.OnHostLoss = nil, 0, 1, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	for _, i := range spec.Networks {
 		i.Address, i.Mac = "", ""

@@ -54,7 +54,7 @@ func inheritHealth(spec, image *logv1.Health) *logv1.Health {
 	if image == nil || spec.GetProbe() != nil && spec.GetCommand() == nil {
 		return spec
 	}
-	h := proto.CloneOf(image)
+	h := logv1.Clone(image)
 	if spec.GetCommand() != nil {
 		h.Probe = nil
 	}

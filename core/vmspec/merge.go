@@ -3,7 +3,6 @@ package vmspec
 import (
 	"strings"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/text"
@@ -16,11 +15,11 @@ import (
 // replaces is true if a list or message was replaced as a whole, which could undo another client's
 // addition.
 func Merge(spec, change *logv1.VMSpec, fields []string) (merged *logv1.VMSpec, replaces bool, refusal *logv1.Error) {
-	merged = proto.CloneOf(spec)
+	merged = logv1.Clone(spec)
 	if merged == nil {
 		merged = &logv1.VMSpec{}
 	}
-	from := proto.CloneOf(change)
+	from := logv1.Clone(change)
 	if from == nil {
 		from = &logv1.VMSpec{}
 	}

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -114,7 +112,7 @@ func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 
 // HasNoNetwork reports whether a spec asks for no interface, with the network none.
 func HasNoNetwork(s *logv1.VMSpec) bool {
-	return len(s.GetNetworks()) == 1 && proto.Equal(s.Networks[0], &logv1.Interface{Network: NoNetwork})
+	return len(s.GetNetworks()) == 1 && logv1.Equal(s.Networks[0], &logv1.Interface{Network: NoNetwork})
 }
 
 // JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
@@ -146,7 +144,7 @@ func CompleteInterfaces(s *logv1.VMSpec, mayHaveRoot func() bool) {
 // AsRequest returns a spec that CompleteInterfaces turns into the complete spec s. The result may be s.
 func AsRequest(s *logv1.VMSpec) *logv1.VMSpec {
 	if s != nil && JoinsDefaultNetwork(s) {
-		s = proto.CloneOf(s)
+		s = logv1.Clone(s)
 		s.Networks = []*logv1.Interface{{Network: NoNetwork}}
 	}
 	return s

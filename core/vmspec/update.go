@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -17,19 +15,19 @@ func SameBuild(a, b *logv1.VMSpec) bool {
 	built := func(s *logv1.VMSpec) *logv1.VMSpec {
 		return &logv1.VMSpec{Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source}
 	}
-	return proto.Equal(built(a), built(b))
+	return logv1.Equal(built(a), built(b))
 }
 
 // SameGuest reports whether two specs differ at most in published ports and aliases, which change without a restart.
 func SameGuest(a, b *logv1.VMSpec) bool {
 	bare := func(s *logv1.VMSpec) *logv1.VMSpec {
-		s = proto.CloneOf(s)
+		s = logv1.Clone(s)
 		for _, n := range s.GetNetworks() {
 			n.Ports, n.Aliases = nil, nil
 		}
 		return s
 	}
-	return proto.Equal(bare(a), bare(b))
+	return logv1.Equal(bare(a), bare(b))
 }
 
 // CheckDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
@@ -42,12 +40,12 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 		i := slices.IndexFunc(next.GetImage().GetDisks(), func(n *logv1.Disk) bool { return n.Name == d.Name })
 		var same *logv1.Disk
 		if i >= 0 {
-			same = proto.CloneOf(next.GetImage().Disks[i])
+			same = logv1.Clone(next.GetImage().Disks[i])
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		was, p := old.GetImage().Program, next.GetImage().GetProgram()
 		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
-		if !proto.Equal(d, same) && !canChange {
+		if !logv1.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}
 	}
@@ -80,7 +78,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 			continue
 		}
 		if g == had {
-			g = proto.CloneOf(had)
+			g = logv1.Clone(had)
 		}
 		g.Spec.GetImage().Disks = append(g.Spec.GetImage().Disks, d)
 		if w := g.WrittenSpec.GetImage(); w != nil { // partial updates start from the written spec

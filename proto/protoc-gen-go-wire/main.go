@@ -1,9 +1,9 @@
-// Command protoc-gen-go-wire is a plugin of protoc and buf that generates encoders for messages.
-// They produce the same bytes as proto.MarshalOptions{Deterministic: true}. They are several times
-// faster, because they access fields directly instead of through a table of offsets.
+// Command protoc-gen-go-wire is a plugin of protoc and buf that generates code to encode, decode, copy and compare messages.
+// The results are those of package proto with deterministic encoding. The code is several times
+// faster, because it accesses fields directly. vtprotobuf neither sorts maps nor validates UTF-8.
 //
 // The plugin supports only the field types that Blixard uses, and panics on others.
-// proto/blixard/log/v1/wire.go calls the generated code.
+// The files proto/blixard/log/v1/wire*.go call the generated code.
 package main
 
 import (
@@ -81,6 +81,9 @@ func (g generator) emitMessage(m *protogen.Message) {
 	}
 	g.P("return i")
 	g.P("}")
+	g.emitRead(m)
+	g.emitClone(m)
+	g.emitEqual(m)
 }
 
 // fieldOrder returns the fields in encoding order: by number, and then the oneofs. A oneof is
@@ -245,9 +248,9 @@ func messageCall(f *protogen.Field, method, x string) string {
 		args = "(b, i)"
 	}
 	switch name := f.Message.Desc.FullName(); {
-	case name == "google.protobuf.Timestamp" && method == "writeWire":
+	case isTimestamp(f) && method == "writeWire":
 		return "writeTimestamp(b, i, " + x + ")"
-	case name == "google.protobuf.Timestamp":
+	case isTimestamp(f):
 		return "sizeTimestamp(" + x + ")"
 	case f.Message.GoIdent.GoImportPath != f.Parent.GoIdent.GoImportPath:
 		panic(fmt.Sprintf("%s: a %s: teach it to protoc-gen-go-wire", f.Desc.FullName(), name))

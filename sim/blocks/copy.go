@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/replica"
 )
@@ -54,7 +52,7 @@ func (c *Copy) Replace(content Content) {
 	if c.Session != nil {
 		c.Session.Kill()
 	}
-	c.Label = proto.CloneOf(c.Label)
+	c.Label = logv1.Clone(c.Label)
 	c.Label.Closed, c.file.history = false, newHistory(content)
 	c.file.sectors = max(c.file.sectors, c.Sectors)
 	c.file.durableSectors = c.file.sectors
@@ -115,7 +113,7 @@ func (c *Copy) accept(s *stream) bool {
 	var err error
 	s.receiver = c.receiver
 	s.accepted, s.label, err = c.receiver.Accept(s.epoch, s.session.size)
-	if err == nil && !proto.Equal(s.label, c.Label) {
+	if err == nil && !logv1.Equal(s.label, c.Label) {
 		panic("blocks: the receiver's label is not the stored one")
 	}
 	c.recordResult(err, false)

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
@@ -46,7 +44,7 @@ func (ck *bootsChecker) onEntry(w *env, n *newest.State) {
 		}
 		w.checks["boots"]++
 		made := ck.reports[attemptKey{c.New.Uid, c.New.Placement.GetIncarnation().GetIndex(), st.Attempt}]
-		if !slices.ContainsFunc(made, func(r *logv1.BootReport) bool { return proto.Equal(r, st.Boot) }) {
+		if !slices.ContainsFunc(made, func(r *logv1.BootReport) bool { return logv1.Equal(r, st.Boot) }) {
 			w.FailRun(ownReport, "index %d: attempt %d of %s has the report %v, and its guest has made %v", n.Index, st.Attempt, c.Name, st.Boot, made)
 		}
 	}
@@ -56,7 +54,7 @@ func (ck *bootsChecker) onEntry(w *env, n *newest.State) {
 func bootMismatch(vm *logv1.VM, g *world.Guest) string {
 	st := vm.GetStatus()
 	up := g.Boot == nil || g.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && len(g.Boot.FailedUnits) == 0
-	if !proto.Equal(st.GetBoot(), g.Boot) || !vm.Paused && st.GetPhase() == logv1.Phase_PHASE_RUNNING && (st.Reason == "Running") != up {
+	if !logv1.Equal(st.GetBoot(), g.Boot) || !vm.Paused && st.GetPhase() == logv1.Phase_PHASE_RUNNING && (st.Reason == "Running") != up {
 		return fmt.Sprintf("has reported the boot %v, and the status is %v", g.Boot, st)
 	}
 	return ""

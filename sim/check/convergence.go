@@ -201,7 +201,9 @@ func (w *env) listMismatches() (why []string) {
 			why = append(why, m.Name+" has an outdated list of servers")
 		}
 		why = append(why, w.unusedPages(v, m)...)
-		why = append(why, w.tableMismatches(v, m)...)
+		if len(why) == 0 { // the slowest comparison
+			why = w.tableMismatches(v, m)
+		}
 		why = append(why, w.floatingMismatches(v, m)...)
 		why = append(why, w.nixLeaks(v, m)...)
 		why = append(why, w.snapshotMismatches(v, m)...)

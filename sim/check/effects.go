@@ -47,7 +47,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	cmd, resp := w.requestOf(entry)
 	if cmd == nil {
 		for _, c := range n.ChangedVMs {
-			if c.New != nil && c.Old != nil && !proto.Equal(userFields(c.Old), userFields(c.New)) {
+			if c.New != nil && c.Old != nil && !logv1.Equal(userFields(c.Old), userFields(c.New)) {
 				w.FailRun("a VM changes only on request", "index %d: %s had %v, and has %v", n.Index, c.Name, userFields(c.Old), userFields(c.New))
 			}
 		}
@@ -159,7 +159,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	vm, node, volume := resp.GetVm(), resp.GetNode(), resp.GetVolume()
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
-		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && proto.Equal(vm.WrittenSpec, op.Spec) &&
+		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && logv1.Equal(vm.WrittenSpec, op.Spec) &&
 			strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
 	case *logv1.UpdateVMOp:
 		return vm.Name == op.Name && vm.Uid == cmp.Or(op.Uid, vm.Uid) && !vm.Deleting
@@ -197,9 +197,9 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.TagOp:
 		return resp.GetArtifact().Name == op.Name
 	case *logv1.SetSettingsOp:
-		merged := proto.CloneOf(resp.GetSettings())
+		merged := logv1.Clone(resp.GetSettings())
 		proto.Merge(merged, op.Settings)
-		return proto.Equal(merged, resp.GetSettings())
+		return logv1.Equal(merged, resp.GetSettings())
 	}
 	return true
 }

@@ -36,7 +36,7 @@ func (ck *eventsChecker) subscribe(w *env) {
 // the incarnation that its host has found.
 func keepsPlacement(was, is *logv1.VM) bool {
 	p := is.GetPlacement()
-	return samePlacement(was, is) || p != nil && p.NodeId == was.Placement.GetNodeId() && proto.Equal(p.Incarnation, is.Found)
+	return samePlacement(was, is) || p != nil && p.NodeId == was.Placement.GetNodeId() && logv1.Equal(p.Incarnation, is.Found)
 }
 
 var vmEventRules = []eventRule[logv1.VM]{
@@ -63,7 +63,7 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	{[]string{"NodeUncordoned", "NodeRestored"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
 	{[]string{"NodeDrained"}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
 	{[]string{"HostShuttingDown", "HostShutDown", "HostShutdownCancelled", "HostEpoch"}, func(was, is *logv1.Node) bool {
-		return is.GetHost() != nil && !proto.Equal(is.Host.Shutdown, was.Host.GetShutdown()) && !is.Host.Unsearched
+		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown()) && !is.Host.Unsearched
 	}},
 	{[]string{"HostEpoch"}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
 	{[]string{"HostSuspect", "HostFenced", "NodeLost"}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},

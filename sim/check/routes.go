@@ -7,8 +7,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fit"
@@ -198,7 +196,7 @@ func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string)
 			why = append(why, m.Name+" still has the "+entry)
 		}
 	}
-	if report := m.HostNetwork(); !proto.Equal(report, node.Host.Network) {
+	if report := m.HostNetwork(); !logv1.Equal(report, node.Host.Network) {
 		why = append(why, fmt.Sprintf("%s reports {%v}, and the state has {%v}", m.Name, report, node.Host.Network))
 	}
 	for _, c := range node.Host.Network.GetPortConflicts() {

@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
@@ -97,7 +95,7 @@ func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 		}
 		i, st := ck.stopped[vm.Uid], vm.Status
 		isFinal := vm.FinishedRun == vm.RunGeneration && c.Old.GetFinishedRun() != vm.FinishedRun && st.Attempt == i.Attempt
-		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !proto.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
+		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !logv1.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
 		if p.Incarnation.GetIndex() == i.Index && (isFinal || hasFailed) && wasAskedToStop(w.ByID(p.NodeId), i) {
 			w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", n.Index, i, st)
 		}

@@ -1,8 +1,6 @@
 package check
 
 import (
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -97,15 +95,15 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 // without disks and their volumes: a rollback keeps those that were added.
 func sameSpec(a, b *logv1.VMSpec) bool {
 	if a.GetImage() != nil && b.GetImage() != nil {
-		a, b = proto.CloneOf(a), proto.CloneOf(b)
+		a, b = logv1.Clone(a), logv1.Clone(b)
 		a.GetImage().Disks, b.GetImage().Disks = nil, nil
 	}
 	a, b = vmspec.WithoutOwnMounts(a), vmspec.WithoutOwnMounts(b)
 	if a.GetPrebuild() != b.GetPrebuild() {
-		a, b = proto.CloneOf(a), proto.CloneOf(b)
+		a, b = logv1.Clone(a), logv1.Clone(b)
 		a.Prebuild, b.Prebuild = 0, 0
 	}
-	return proto.Equal(a, b)
+	return logv1.Equal(a, b)
 }
 
 func (ck *specsChecker) onGuestStart(w *env, g *world.Guest) {

@@ -94,7 +94,7 @@ func (ck *startsChecker) onStep(w *env, d *world.Daemon, out *core.Output) {
 // checkStored fails if a disk stores the entry by which another copy replaces it.
 func (ck *startsChecker) checkStored(w *env, m *world.Machine, entry []byte) {
 	e, cmd := &raftpb.Entry{}, &logv1.Command{}
-	if proto.Unmarshal(entry, e) != nil || e.GetType() != raftpb.EntryNormal || proto.Unmarshal(e.Data, cmd) != nil {
+	if proto.Unmarshal(entry, e) != nil || e.GetType() != raftpb.EntryNormal || logv1.Decode(e.Data, cmd) != nil {
 		return
 	}
 	if op := cmd.GetSetAddress(); op.GetNodeId() == m.ID && !slices.Contains(m.Disk.Starts, op.Start) {

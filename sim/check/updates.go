@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -97,11 +95,11 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	w.checks["updates"]++
 	require(vmspec.ValidateVM(is.Name, is.WrittenSpec) == nil, asWritten, "the spec is invalid")
 	require(newest.HasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
-	require(is.Spec.GetNixos() == nil || proto.Equal(is.Pins, pins), asWritten, "the pins are wrong")
+	require(is.Spec.GetNixos() == nil || logv1.Equal(is.Pins, pins), asWritten, "the pins are wrong")
 	if was == nil {
 		return
 	}
-	if !rebuilt && (cmd.GetBuildVm() != nil || proto.Equal(was.Spec, is.Spec) && proto.Equal(was.Pins, is.Pins)) {
+	if !rebuilt && (cmd.GetBuildVm() != nil || logv1.Equal(was.Spec, is.Spec) && logv1.Equal(was.Pins, is.Pins)) {
 		require(is.SpecGeneration == was.SpecGeneration, asWritten, "an equal spec has a new number")
 		return
 	}
@@ -113,7 +111,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 
 // withCopies returns a spec with a number of copies, unless it has one.
 func withCopies(spec *logv1.VMSpec, copies uint32) *logv1.VMSpec {
-	spec = proto.CloneOf(spec)
+	spec = logv1.Clone(spec)
 	spec.Copies = cmp.Or(spec.Copies, copies)
 	return spec
 }
@@ -132,7 +130,7 @@ func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 // and maps that it changes in part are not compared.
 func hasUpdate(before, after *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
 	if !op.Merge {
-		return proto.Equal(after, op.Spec)
+		return logv1.Equal(after, op.Spec)
 	}
 	fields := after.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {

@@ -1,8 +1,6 @@
 package client
 
 import (
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -29,10 +27,10 @@ func (p *Pool) Submit(a Call) bool {
 	}
 	op := &Operation{Verb: a.Verb, Name: a.Name}
 	if a.Spec != nil {
-		op.Spec = proto.CloneOf(a.Spec)
+		op.Spec = logv1.Clone(a.Spec)
 	}
 	if a.Command != nil {
-		op.Command = proto.CloneOf(a.Command)
+		op.Command = logv1.Clone(a.Command)
 	}
 	world.Emit(p.w, CallBegun{Call: a})
 	c.beginOp(op, nil)

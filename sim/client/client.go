@@ -6,8 +6,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
@@ -143,7 +141,7 @@ func (c *client) checkExpired() {
 func (c *client) renewRequestID() {
 	c.w.CountEvent("RequestIDRenewed")
 	world.Emit(c.w, RequestExpired{Key: c.op.Key, Revision: c.revision})
-	cmd := proto.CloneOf(c.request.Command)
+	cmd := logv1.Clone(c.request.Command)
 	cmd.RequestId = c.requestID(c.revision)
 	c.op.Key = cmd.Principal + "\x00" + cmd.RequestId
 	c.request.Command, c.attempts, c.arrived = cmd, 0, 0

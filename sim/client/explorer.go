@@ -181,7 +181,7 @@ func (c *client) explore() {
 // result may be invalid.
 func (d fieldDrawer) editSpec(op *logv1.UpdateVMOp) {
 	if vm := d.w.Newest.VMs[op.Name]; vm != nil {
-		op.Spec, op.Uid, op.SpecGeneration = proto.CloneOf(vm.WrittenSpec), vm.Uid, vm.SpecGeneration
+		op.Spec, op.Uid, op.SpecGeneration = logv1.Clone(vm.WrittenSpec), vm.Uid, vm.SpecGeneration
 		d.varyField(op.Spec.ProtoReflect())
 	}
 }
@@ -341,7 +341,7 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 		s = d.addSecret(name, s)
 	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
-		next := proto.CloneOf(s)
+		next := logv1.Clone(s)
 		d.varyField(next.ProtoReflect())
 		if vmspec.ValidateVM(name, next) == nil {
 			s = next
@@ -353,7 +353,7 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 
 // addSecret returns a spec with a secret, if that is valid.
 func (d fieldDrawer) addSecret(name string, s *logv1.VMSpec) *logv1.VMSpec {
-	next, m := proto.CloneOf(s), &logv1.SecretMount{}
+	next, m := logv1.Clone(s), &logv1.SecretMount{}
 	if d.fillMessage(m.ProtoReflect()); s.GetContainer() == nil {
 		m.Variable = ""
 	} else if m.Variable != "" {

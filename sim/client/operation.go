@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -166,7 +164,7 @@ func (op *Operation) recordResult(r *core.Reply) {
 		op.session = cmp.Or(op.session, r.Response.GetSession().GetId())
 	}
 	if op.VM != nil {
-		op.VM = proto.CloneOf(op.VM)
+		op.VM = logv1.Clone(op.VM)
 	}
 }
 

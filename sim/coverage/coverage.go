@@ -19,7 +19,7 @@ type Fields map[protoreflect.FullName]bool
 // AddEntry adds the fields of an entry of the log.
 func (u Fields) AddEntry(encoded []byte) {
 	e, cmd := &raftpb.Entry{}, &logv1.Command{}
-	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && proto.Unmarshal(e.Data, cmd) == nil {
+	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && logv1.Decode(e.Data, cmd) == nil {
 		u.AddMessage(cmd.ProtoReflect())
 	}
 }

@@ -50,7 +50,7 @@ func (f Reproposal) inject(w *target) bool {
 	for i := len(w.Net.Proposals) - 1; i >= 0; i-- {
 		old := w.Net.Proposals[i]
 		cmd := &logv1.Command{}
-		if proto.Unmarshal(old.Data, cmd) != nil || cmd.RequestId != "" {
+		if logv1.Decode(old.Data, cmd) != nil || cmd.RequestId != "" {
 			continue
 		}
 		if back--; back >= 0 {

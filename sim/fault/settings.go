@@ -64,7 +64,7 @@ func (f Settle) inject(w *target) bool {
 	k := w.clients.Operator(w.Machines[0])
 	return k.StartTask(func() {
 		// The time limits of the checkers use the largest settings of the run.
-		longest := proto.CloneOf(w.Settings)
+		longest := logv1.Clone(w.Settings)
 		longest.LeaseMs, longest.LongLeaseMs = max(longest.LeaseMs, next.LeaseMs), max(longest.LongLeaseMs, next.LongLeaseMs)
 		longest.KillMs, longest.DriftPpm = max(longest.KillMs, next.KillMs), max(longest.DriftPpm, next.DriftPpm)
 		w.Settings = longest

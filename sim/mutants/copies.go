@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
@@ -131,7 +129,7 @@ func delayAdd(s *sim.Story) {
 	c := startCopiedVM(s)
 	v := c.volume()
 	news := &logv1.VolumeNews{Revision: v.OrderRevision, Changed: []*logv1.VolumeReport{
-		{Uid: v.Uid, SizeMib: v.Spec.SizeMib, Replication: proto.CloneOf(c.writer.Volumes[v.Uid].Blocks.Report())},
+		{Uid: v.Uid, SizeMib: v.Spec.SizeMib, Replication: logv1.Clone(c.writer.Volumes[v.Uid].Blocks.Report())},
 	}}
 	c.writer.Daemon.Pause()
 	c.cutStreams()

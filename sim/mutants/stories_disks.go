@@ -3,8 +3,6 @@ package mutants
 import (
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -61,7 +59,7 @@ func addDiskThenLoseHost(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", sim.OpenVM())
 	s.AwaitRunning("a")
-	spec := proto.CloneOf(s.View().VM("a").Spec)
+	spec := logv1.Clone(s.View().VM("a").Spec)
 	spec.GetImage().Disks = sim.ImageVM().GetImage().Disks
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)

@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -363,7 +361,7 @@ func stopDuringFallbackBuild(s *sim.Story) {
 	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
 	s.Inject(fault.PowerLoss{Node: first.Number(), For: time.Hour})
-	spec = proto.CloneOf(spec)
+	spec = logv1.Clone(spec)
 	spec.Vcpus++
 	s.MustDo(client.Update, "a", spec)
 	for _, m := range others {

@@ -5,8 +5,6 @@ package updates
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -63,7 +61,7 @@ func (c Change) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
 	if c.New.WrittenSpec.GetContainer() == nil || c.Old.Spec.GetImage().GetProgram() == nil || earlier.GetImage().GetProgram() == nil {
 		return earlier
 	}
-	earlier = proto.CloneOf(earlier)
+	earlier = logv1.Clone(earlier)
 	had, has := earlier.GetImage().Program, c.New.Spec.GetImage().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
 	c.Require(hasLayer(c.Old.Spec, had.Layer) == (has.Layer == had.Layer), keepsLayer, "the rollback has the wrong layer")

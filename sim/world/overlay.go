@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/lan"
@@ -139,7 +137,7 @@ func (m *Machine) reportNetwork() {
 	}
 	if d.Paused || m.w.Now < d.ObservedAt {
 		d.RunLater(max(0, d.ObservedAt-m.w.Now), m.reportNetwork)
-	} else if r := m.HostNetwork(); !proto.Equal(r, d.network) {
+	} else if r := m.HostNetwork(); !logv1.Equal(r, d.network) {
 		d.network = r
 		d.sendObservation(core.Observed{Network: r})
 	}

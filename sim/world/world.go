@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -257,7 +255,7 @@ func (w *World) removeRunning(g *Guest) {
 func (w *World) Bootstrap() error {
 	m := w.Machines[0]
 	id := core.Identity{ClusterID: ClusterID, Generation: 1, ID: 1, Name: m.Name, Address: m.Address(), Server: true, Host: m.Host, Key: m.NewKey()}
-	b, err := core.Found(id, core.Founding{Settings: proto.CloneOf(w.Settings)}, m.coreTime())
+	b, err := core.Found(id, core.Founding{Settings: logv1.Clone(w.Settings)}, m.coreTime())
 	if err == nil {
 		m.startAsMember(id, b)
 	}

@@ -46,6 +46,50 @@ func (x *Credential) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Credential) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Key = r.string()
+		case 18:
+			x.Token = r.string()
+		case 26:
+			x.LocalUser = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Credential) shallow() *Credential {
+	if x == nil {
+		return nil
+	}
+	return &Credential{
+		Key:           x.Key,
+		Token:         x.Token,
+		LocalUser:     x.LocalUser,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Credential) clone() *Credential {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Credential) equal(y *Credential) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Key == y.Key &&
+		x.Token == y.Token &&
+		x.LocalUser == y.LocalUser &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Authority) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -120,6 +164,99 @@ func (x *Authority) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Authority) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Certificate = r.bytes()
+		case 18:
+			x.PrivateKey = r.bytes()
+		case 24:
+			x.Revision = uint64(r.varint())
+		case 34:
+			x.RetiredCas = append(x.RetiredCas, r.bytes())
+		case 42:
+			x.SecretId = r.bytes()
+		case 50:
+			x.RetiredSecretIds = append(x.RetiredSecretIds, r.bytes())
+		case 58:
+			x.Evictions = append(x.Evictions, readInto(new(Eviction), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Authority) shallow() *Authority {
+	if x == nil {
+		return nil
+	}
+	return &Authority{
+		Certificate:      x.Certificate,
+		PrivateKey:       x.PrivateKey,
+		Revision:         x.Revision,
+		RetiredCas:       cloneList(x.RetiredCas),
+		SecretId:         x.SecretId,
+		RetiredSecretIds: cloneList(x.RetiredSecretIds),
+		Evictions:        cloneList(x.Evictions),
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Authority) clone() *Authority {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Certificate = cloneList(x.Certificate)
+	x.PrivateKey = cloneList(x.PrivateKey)
+	for i, v := range x.RetiredCas {
+		x.RetiredCas[i] = cloneList(v)
+	}
+	x.SecretId = cloneList(x.SecretId)
+	for i, v := range x.RetiredSecretIds {
+		x.RetiredSecretIds[i] = cloneList(v)
+	}
+	for i, v := range x.Evictions {
+		x.Evictions[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Authority) equal(y *Authority) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.RetiredCas) != len(y.RetiredCas) {
+		return false
+	}
+	for i, v := range x.RetiredCas {
+		if !(equalList(v, y.RetiredCas[i])) {
+			return false
+		}
+	}
+	if len(x.RetiredSecretIds) != len(y.RetiredSecretIds) {
+		return false
+	}
+	for i, v := range x.RetiredSecretIds {
+		if !(equalList(v, y.RetiredSecretIds[i])) {
+			return false
+		}
+	}
+	if len(x.Evictions) != len(y.Evictions) {
+		return false
+	}
+	for i, v := range x.Evictions {
+		if !(v.equal(y.Evictions[i])) {
+			return false
+		}
+	}
+	return equalList(x.Certificate, y.Certificate) &&
+		equalList(x.PrivateKey, y.PrivateKey) &&
+		x.Revision == y.Revision &&
+		equalList(x.SecretId, y.SecretId) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Eviction) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -155,6 +292,50 @@ func (x *Eviction) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Eviction) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.NodeId = uint64(r.varint())
+		case 24:
+			x.KeysReplaced = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Eviction) shallow() *Eviction {
+	if x == nil {
+		return nil
+	}
+	return &Eviction{
+		Name:          x.Name,
+		NodeId:        x.NodeId,
+		KeysReplaced:  x.KeysReplaced,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Eviction) clone() *Eviction {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Eviction) equal(y *Eviction) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.NodeId == y.NodeId &&
+		x.KeysReplaced == y.KeysReplaced &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *User) sizeWire() (n int) {
@@ -210,6 +391,60 @@ func (x *User) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *User) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Role = Role(r.varint())
+		case 26:
+			x.Key = r.string()
+		case 32:
+			x.NodeId = uint64(r.varint())
+		case 42:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *User) shallow() *User {
+	if x == nil {
+		return nil
+	}
+	return &User{
+		Name:          x.Name,
+		Role:          x.Role,
+		Key:           x.Key,
+		NodeId:        x.NodeId,
+		CreateTime:    x.CreateTime,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *User) clone() *User {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	return x
+}
+
+func (x *User) equal(y *User) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Role == y.Role &&
+		x.Key == y.Key &&
+		x.NodeId == y.NodeId &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Token) sizeWire() (n int) {
@@ -295,6 +530,76 @@ func (x *Token) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Token) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Hash = r.string()
+		case 16:
+			x.Id = uint64(r.varint())
+		case 24:
+			x.Kind = TokenKind(r.varint())
+		case 34:
+			x.Name = r.string()
+		case 40:
+			x.Role = Role(r.varint())
+		case 48:
+			x.NodeRole = NodeRole(r.varint())
+		case 56:
+			x.Deadline = uint64(r.varint())
+		case 66:
+			r.require(x.ExpireTime == nil)
+			x.ExpireTime = r.timestamp()
+		case 74:
+			x.Creator = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Token) shallow() *Token {
+	if x == nil {
+		return nil
+	}
+	return &Token{
+		Hash:          x.Hash,
+		Id:            x.Id,
+		Kind:          x.Kind,
+		Name:          x.Name,
+		Role:          x.Role,
+		NodeRole:      x.NodeRole,
+		Deadline:      x.Deadline,
+		ExpireTime:    x.ExpireTime,
+		Creator:       x.Creator,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Token) clone() *Token {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.ExpireTime = cloneTimestamp(x.ExpireTime)
+	return x
+}
+
+func (x *Token) equal(y *Token) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Hash == y.Hash &&
+		x.Id == y.Id &&
+		x.Kind == y.Kind &&
+		x.Name == y.Name &&
+		x.Role == y.Role &&
+		x.NodeRole == y.NodeRole &&
+		x.Deadline == y.Deadline &&
+		equalTimestamp(x.ExpireTime, y.ExpireTime) &&
+		x.Creator == y.Creator &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CreateTokenOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -353,6 +658,62 @@ func (x *CreateTokenOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CreateTokenOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Hash = r.string()
+		case 16:
+			x.Kind = TokenKind(r.varint())
+		case 26:
+			x.Name = r.string()
+		case 32:
+			x.Role = Role(r.varint())
+		case 40:
+			x.NodeRole = NodeRole(r.varint())
+		case 48:
+			x.LifetimeMs = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CreateTokenOp) shallow() *CreateTokenOp {
+	if x == nil {
+		return nil
+	}
+	return &CreateTokenOp{
+		Hash:          x.Hash,
+		Kind:          x.Kind,
+		Name:          x.Name,
+		Role:          x.Role,
+		NodeRole:      x.NodeRole,
+		LifetimeMs:    x.LifetimeMs,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CreateTokenOp) clone() *CreateTokenOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CreateTokenOp) equal(y *CreateTokenOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Hash == y.Hash &&
+		x.Kind == y.Kind &&
+		x.Name == y.Name &&
+		x.Role == y.Role &&
+		x.NodeRole == y.NodeRole &&
+		x.LifetimeMs == y.LifetimeMs &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteTokenOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -376,6 +737,42 @@ func (x *DeleteTokenOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DeleteTokenOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteTokenOp) shallow() *DeleteTokenOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteTokenOp{
+		Id:            x.Id,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteTokenOp) clone() *DeleteTokenOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteTokenOp) equal(y *DeleteTokenOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *LoginOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -390,6 +787,38 @@ func (x *LoginOp) writeWire(b []byte, i int) int {
 	}
 	i = putBytes(b, i, x.unknownFields)
 	return i
+}
+
+func (x *LoginOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *LoginOp) shallow() *LoginOp {
+	if x == nil {
+		return nil
+	}
+	return &LoginOp{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *LoginOp) clone() *LoginOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *LoginOp) equal(y *LoginOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetRoleOp) sizeWire() (n int) {
@@ -422,6 +851,46 @@ func (x *SetRoleOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetRoleOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Role = Role(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetRoleOp) shallow() *SetRoleOp {
+	if x == nil {
+		return nil
+	}
+	return &SetRoleOp{
+		Name:          x.Name,
+		Role:          x.Role,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetRoleOp) clone() *SetRoleOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SetRoleOp) equal(y *SetRoleOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Role == y.Role &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteUserOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -443,6 +912,42 @@ func (x *DeleteUserOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteUserOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteUserOp) shallow() *DeleteUserOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteUserOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteUserOp) clone() *DeleteUserOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteUserOp) equal(y *DeleteUserOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetAuthorityOp) sizeWire() (n int) {
@@ -470,6 +975,44 @@ func (x *SetAuthorityOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SetAuthorityOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Authority == nil)
+			x.Authority = readInto(new(Authority), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetAuthorityOp) shallow() *SetAuthorityOp {
+	if x == nil {
+		return nil
+	}
+	return &SetAuthorityOp{
+		Authority:     x.Authority,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetAuthorityOp) clone() *SetAuthorityOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Authority = x.Authority.clone()
+	return x
+}
+
+func (x *SetAuthorityOp) equal(y *SetAuthorityOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Authority.equal(y.Authority) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetAddressOp) sizeWire() (n int) {
@@ -521,4 +1064,63 @@ func (x *SetAddressOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *SetAddressOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.Address = r.string()
+		case 24:
+			x.Start = uint64(r.varint())
+		case 32:
+			x.PreviousStart = uint64(r.varint())
+		case 642:
+			x.MachineAddresses = append(x.MachineAddresses, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetAddressOp) shallow() *SetAddressOp {
+	if x == nil {
+		return nil
+	}
+	return &SetAddressOp{
+		NodeId:           x.NodeId,
+		Address:          x.Address,
+		Start:            x.Start,
+		PreviousStart:    x.PreviousStart,
+		MachineAddresses: cloneList(x.MachineAddresses),
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetAddressOp) clone() *SetAddressOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SetAddressOp) equal(y *SetAddressOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.MachineAddresses) != len(y.MachineAddresses) {
+		return false
+	}
+	for i, v := range x.MachineAddresses {
+		if !(v == y.MachineAddresses[i]) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.Address == y.Address &&
+		x.Start == y.Start &&
+		x.PreviousStart == y.PreviousStart &&
+		equalList(x.unknownFields, y.unknownFields)
 }

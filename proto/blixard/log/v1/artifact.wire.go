@@ -129,6 +129,101 @@ func (x *ArtifactRecord) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ArtifactRecord) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Digest = r.string()
+		case 16:
+			x.Size = uint64(r.varint())
+		case 26:
+			x.Name = r.string()
+		case 34:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Nodes = append(x.Nodes, uint64(r.varint()))
+			}
+		case 40:
+			x.References = uint32(r.varint())
+		case 50:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 56:
+			x.UnusedSince = uint64(r.varint())
+		case 64:
+			x.Revision = uint64(r.varint())
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		case 1760:
+			x.DiskBytes = uint64(r.varint())
+		case 2002:
+			r.require(x.Container == nil)
+			x.Container = readInto(new(ContainerConfig), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ArtifactRecord) shallow() *ArtifactRecord {
+	if x == nil {
+		return nil
+	}
+	return &ArtifactRecord{
+		Digest:         x.Digest,
+		Size:           x.Size,
+		Name:           x.Name,
+		Nodes:          cloneList(x.Nodes),
+		References:     x.References,
+		CreateTime:     x.CreateTime,
+		UnusedSince:    x.UnusedSince,
+		Revision:       x.Revision,
+		DiskBytes:      x.DiskBytes,
+		Tags:           x.Tags,
+		ChangeRevision: x.ChangeRevision,
+		Container:      x.Container,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *ArtifactRecord) clone() *ArtifactRecord {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Tags = x.Tags.clone()
+	x.Container = x.Container.clone()
+	return x
+}
+
+func (x *ArtifactRecord) equal(y *ArtifactRecord) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Nodes) != len(y.Nodes) {
+		return false
+	}
+	for i, v := range x.Nodes {
+		if !(v == y.Nodes[i]) {
+			return false
+		}
+	}
+	return x.Digest == y.Digest &&
+		x.Size == y.Size &&
+		x.Name == y.Name &&
+		x.References == y.References &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.UnusedSince == y.UnusedSince &&
+		x.Revision == y.Revision &&
+		x.DiskBytes == y.DiskBytes &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		x.Container.equal(y.Container) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ContainerConfig) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -242,6 +337,124 @@ func (x *ContainerConfig) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ContainerConfig) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.References = append(x.References, r.string())
+		case 18:
+			x.ManifestDigest = r.string()
+		case 26:
+			x.Architecture = r.string()
+		case 34:
+			x.Entrypoint = append(x.Entrypoint, r.string())
+		case 42:
+			x.Command = append(x.Command, r.string())
+		case 50:
+			r.mapEntry(&x.Env)
+		case 58:
+			x.WorkingDir = r.string()
+		case 66:
+			x.User = r.string()
+		case 74:
+			x.StopSignal = r.string()
+		case 4002:
+			r.require(x.Health == nil)
+			x.Health = readInto(new(Health), r.nested())
+		case 82:
+			x.Volumes = append(x.Volumes, r.string())
+		case 3282:
+			x.ExposedPorts = append(x.ExposedPorts, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ContainerConfig) shallow() *ContainerConfig {
+	if x == nil {
+		return nil
+	}
+	return &ContainerConfig{
+		References:     cloneList(x.References),
+		ManifestDigest: x.ManifestDigest,
+		Architecture:   x.Architecture,
+		Entrypoint:     cloneList(x.Entrypoint),
+		Command:        cloneList(x.Command),
+		Env:            x.Env,
+		WorkingDir:     x.WorkingDir,
+		User:           x.User,
+		StopSignal:     x.StopSignal,
+		Volumes:        cloneList(x.Volumes),
+		ExposedPorts:   cloneList(x.ExposedPorts),
+		Health:         x.Health,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *ContainerConfig) clone() *ContainerConfig {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Env = cloneMap(x.Env)
+	x.Health = x.Health.clone()
+	return x
+}
+
+func (x *ContainerConfig) equal(y *ContainerConfig) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.References) != len(y.References) {
+		return false
+	}
+	for i, v := range x.References {
+		if !(v == y.References[i]) {
+			return false
+		}
+	}
+	if len(x.Entrypoint) != len(y.Entrypoint) {
+		return false
+	}
+	for i, v := range x.Entrypoint {
+		if !(v == y.Entrypoint[i]) {
+			return false
+		}
+	}
+	if len(x.Command) != len(y.Command) {
+		return false
+	}
+	for i, v := range x.Command {
+		if !(v == y.Command[i]) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v == y.Volumes[i]) {
+			return false
+		}
+	}
+	if len(x.ExposedPorts) != len(y.ExposedPorts) {
+		return false
+	}
+	for i, v := range x.ExposedPorts {
+		if !(v == y.ExposedPorts[i]) {
+			return false
+		}
+	}
+	return x.ManifestDigest == y.ManifestDigest &&
+		x.Architecture == y.Architecture &&
+		equalMap(x.Env, y.Env) &&
+		x.WorkingDir == y.WorkingDir &&
+		x.User == y.User &&
+		x.StopSignal == y.StopSignal &&
+		x.Health.equal(y.Health) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *GuestKernel) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -323,6 +536,74 @@ func (x *GuestKernel) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *GuestKernel) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Version = r.string()
+		case 18:
+			r.require(x.Kernel == nil)
+			x.Kernel = readInto(new(Artifact), r.nested())
+		case 26:
+			r.require(x.Initrd == nil)
+			x.Initrd = readInto(new(Artifact), r.nested())
+		case 4002:
+			r.require(x.Modules == nil)
+			x.Modules = readInto(new(Artifact), r.nested())
+		case 34:
+			x.Agent = r.string()
+		case 42:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 48:
+			x.Pinned = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *GuestKernel) shallow() *GuestKernel {
+	if x == nil {
+		return nil
+	}
+	return &GuestKernel{
+		Version:       x.Version,
+		Kernel:        x.Kernel,
+		Initrd:        x.Initrd,
+		Agent:         x.Agent,
+		CreateTime:    x.CreateTime,
+		Pinned:        x.Pinned,
+		Modules:       x.Modules,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *GuestKernel) clone() *GuestKernel {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Kernel = x.Kernel.clone()
+	x.Initrd = x.Initrd.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Modules = x.Modules.clone()
+	return x
+}
+
+func (x *GuestKernel) equal(y *GuestKernel) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Version == y.Version &&
+		x.Kernel.equal(y.Kernel) &&
+		x.Initrd.equal(y.Initrd) &&
+		x.Agent == y.Agent &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Pinned == y.Pinned &&
+		x.Modules.equal(y.Modules) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *GuestKernels) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -348,4 +629,50 @@ func (x *GuestKernels) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *GuestKernels) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Kernels = append(x.Kernels, readInto(new(GuestKernel), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *GuestKernels) shallow() *GuestKernels {
+	if x == nil {
+		return nil
+	}
+	return &GuestKernels{
+		Kernels:       cloneList(x.Kernels),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *GuestKernels) clone() *GuestKernels {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Kernels {
+		x.Kernels[i] = v.clone()
+	}
+	return x
+}
+
+func (x *GuestKernels) equal(y *GuestKernels) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Kernels) != len(y.Kernels) {
+		return false
+	}
+	for i, v := range x.Kernels {
+		if !(v.equal(y.Kernels[i])) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }

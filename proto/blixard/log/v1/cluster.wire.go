@@ -137,6 +137,103 @@ func (x *Settings) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Settings) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.RenewMs = uint32(r.varint())
+		case 16:
+			x.LeaseMs = uint32(r.varint())
+		case 24:
+			x.LongLeaseMs = uint32(r.varint())
+		case 32:
+			x.KillMs = uint32(r.varint())
+		case 40:
+			x.DriftPpm = uint32(r.varint())
+		case 48:
+			x.VcpuOvercommitMilli = uint32(r.varint())
+		case 56:
+			x.DedupeWindowMs = uint32(r.varint())
+		case 64:
+			x.Level = uint32(r.varint())
+		case 2000:
+			x.LayerOvercommitMilli = uint32(r.varint())
+		case 72:
+			x.MaxVmLeaseMs = uint32(r.varint())
+		case 640:
+			x.BlockLan = new(r.varint() != 0)
+		case 648:
+			x.UnprivilegedPortStart = uint32(r.varint())
+		case 3040:
+			x.DefaultCopies = uint32(r.varint())
+		case 3048:
+			x.CopyAbsenceMs = uint32(r.varint())
+		case 3056:
+			x.CatchUpMib = uint32(r.varint())
+		case 3520:
+			x.ServerAbsenceMs = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Settings) shallow() *Settings {
+	if x == nil {
+		return nil
+	}
+	return &Settings{
+		RenewMs:               x.RenewMs,
+		LeaseMs:               x.LeaseMs,
+		LongLeaseMs:           x.LongLeaseMs,
+		KillMs:                x.KillMs,
+		DriftPpm:              x.DriftPpm,
+		VcpuOvercommitMilli:   x.VcpuOvercommitMilli,
+		DedupeWindowMs:        x.DedupeWindowMs,
+		Level:                 x.Level,
+		MaxVmLeaseMs:          x.MaxVmLeaseMs,
+		BlockLan:              x.BlockLan,
+		UnprivilegedPortStart: x.UnprivilegedPortStart,
+		LayerOvercommitMilli:  x.LayerOvercommitMilli,
+		DefaultCopies:         x.DefaultCopies,
+		CopyAbsenceMs:         x.CopyAbsenceMs,
+		CatchUpMib:            x.CatchUpMib,
+		ServerAbsenceMs:       x.ServerAbsenceMs,
+		unknownFields:         cloneList(x.unknownFields),
+	}
+}
+
+func (x *Settings) clone() *Settings {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.BlockLan = cloneOptional(x.BlockLan)
+	return x
+}
+
+func (x *Settings) equal(y *Settings) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.RenewMs == y.RenewMs &&
+		x.LeaseMs == y.LeaseMs &&
+		x.LongLeaseMs == y.LongLeaseMs &&
+		x.KillMs == y.KillMs &&
+		x.DriftPpm == y.DriftPpm &&
+		x.VcpuOvercommitMilli == y.VcpuOvercommitMilli &&
+		x.DedupeWindowMs == y.DedupeWindowMs &&
+		x.Level == y.Level &&
+		x.MaxVmLeaseMs == y.MaxVmLeaseMs &&
+		equalOptional(x.BlockLan, y.BlockLan) &&
+		x.UnprivilegedPortStart == y.UnprivilegedPortStart &&
+		x.LayerOvercommitMilli == y.LayerOvercommitMilli &&
+		x.DefaultCopies == y.DefaultCopies &&
+		x.CopyAbsenceMs == y.CopyAbsenceMs &&
+		x.CatchUpMib == y.CatchUpMib &&
+		x.ServerAbsenceMs == y.ServerAbsenceMs &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CheckAdmissionRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -165,6 +262,46 @@ func (x *CheckAdmissionRequest) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CheckAdmissionRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		case 16:
+			x.ListServers = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CheckAdmissionRequest) shallow() *CheckAdmissionRequest {
+	if x == nil {
+		return nil
+	}
+	return &CheckAdmissionRequest{
+		Address:       x.Address,
+		ListServers:   x.ListServers,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CheckAdmissionRequest) clone() *CheckAdmissionRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CheckAdmissionRequest) equal(y *CheckAdmissionRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		x.ListServers == y.ListServers &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CheckAdmissionResponse) sizeWire() (n int) {
@@ -227,6 +364,72 @@ func (x *CheckAdmissionResponse) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CheckAdmissionResponse) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 18:
+			x.Server = r.string()
+		case 26:
+			x.Failure = r.string()
+		case 32:
+			x.Member = r.varint() != 0
+		case 42:
+			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+		case 48:
+			x.WallTime = int64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CheckAdmissionResponse) shallow() *CheckAdmissionResponse {
+	if x == nil {
+		return nil
+	}
+	return &CheckAdmissionResponse{
+		ClusterId:     x.ClusterId,
+		Server:        x.Server,
+		Failure:       x.Failure,
+		Member:        x.Member,
+		Servers:       cloneList(x.Servers),
+		WallTime:      x.WallTime,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CheckAdmissionResponse) clone() *CheckAdmissionResponse {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Servers {
+		x.Servers[i] = v.clone()
+	}
+	return x
+}
+
+func (x *CheckAdmissionResponse) equal(y *CheckAdmissionResponse) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Servers) != len(y.Servers) {
+		return false
+	}
+	for i, v := range x.Servers {
+		if !(v.equal(y.Servers[i])) {
+			return false
+		}
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Server == y.Server &&
+		x.Failure == y.Failure &&
+		x.Member == y.Member &&
+		x.WallTime == y.WallTime &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AddMemberRequest) sizeWire() (n int) {
@@ -292,6 +495,73 @@ func (x *AddMemberRequest) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 18)
 	}
 	return i
+}
+
+func (x *AddMemberRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 18:
+			x.Name = r.string()
+		case 26:
+			x.Address = r.string()
+		case 32:
+			x.Server = r.varint() != 0
+		case 40:
+			x.Host = r.varint() != 0
+		case 48:
+			x.Level = uint32(r.varint())
+		case 56:
+			x.AnyName = r.varint() != 0
+		case 66:
+			x.Routes = append(x.Routes, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddMemberRequest) shallow() *AddMemberRequest {
+	if x == nil {
+		return nil
+	}
+	return &AddMemberRequest{
+		Name:          x.Name,
+		Address:       x.Address,
+		Server:        x.Server,
+		Host:          x.Host,
+		Level:         x.Level,
+		AnyName:       x.AnyName,
+		Routes:        cloneList(x.Routes),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddMemberRequest) clone() *AddMemberRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AddMemberRequest) equal(y *AddMemberRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Routes) != len(y.Routes) {
+		return false
+	}
+	for i, v := range x.Routes {
+		if !(v == y.Routes[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Address == y.Address &&
+		x.Server == y.Server &&
+		x.Host == y.Host &&
+		x.Level == y.Level &&
+		x.AnyName == y.AnyName &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AddMemberResponse) sizeWire() (n int) {
@@ -378,6 +648,85 @@ func (x *AddMemberResponse) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AddMemberResponse) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 34:
+			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+		case 42:
+			x.Name = r.string()
+		case 48:
+			x.Server = r.varint() != 0
+		case 58:
+			x.Certificates = r.bytes()
+		case 66:
+			x.Endorsements = r.string()
+		case 3520:
+			x.ServerSince = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddMemberResponse) shallow() *AddMemberResponse {
+	if x == nil {
+		return nil
+	}
+	return &AddMemberResponse{
+		ClusterId:     x.ClusterId,
+		Generation:    x.Generation,
+		NodeId:        x.NodeId,
+		Servers:       cloneList(x.Servers),
+		Name:          x.Name,
+		Server:        x.Server,
+		Certificates:  x.Certificates,
+		Endorsements:  x.Endorsements,
+		ServerSince:   x.ServerSince,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddMemberResponse) clone() *AddMemberResponse {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Servers {
+		x.Servers[i] = v.clone()
+	}
+	x.Certificates = cloneList(x.Certificates)
+	return x
+}
+
+func (x *AddMemberResponse) equal(y *AddMemberResponse) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Servers) != len(y.Servers) {
+		return false
+	}
+	for i, v := range x.Servers {
+		if !(v.equal(y.Servers[i])) {
+			return false
+		}
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Generation == y.Generation &&
+		x.NodeId == y.NodeId &&
+		x.Name == y.Name &&
+		x.Server == y.Server &&
+		equalList(x.Certificates, y.Certificates) &&
+		x.Endorsements == y.Endorsements &&
+		x.ServerSince == y.ServerSince &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ReadmitRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -426,6 +775,56 @@ func (x *ReadmitRequest) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ReadmitRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 18:
+			x.ClusterId = r.string()
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 32:
+			x.Generation = uint64(r.varint())
+		case 42:
+			r.require(x.Member == nil)
+			x.Member = readInto(new(AddMemberRequest), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ReadmitRequest) shallow() *ReadmitRequest {
+	if x == nil {
+		return nil
+	}
+	return &ReadmitRequest{
+		ClusterId:     x.ClusterId,
+		NodeId:        x.NodeId,
+		Generation:    x.Generation,
+		Member:        x.Member,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ReadmitRequest) clone() *ReadmitRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Member = x.Member.clone()
+	return x
+}
+
+func (x *ReadmitRequest) equal(y *ReadmitRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.NodeId == y.NodeId &&
+		x.Generation == y.Generation &&
+		x.Member.equal(y.Member) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ReadmitResponse) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -453,6 +852,44 @@ func (x *ReadmitResponse) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ReadmitResponse) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Member == nil)
+			x.Member = readInto(new(AddMemberResponse), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ReadmitResponse) shallow() *ReadmitResponse {
+	if x == nil {
+		return nil
+	}
+	return &ReadmitResponse{
+		Member:        x.Member,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ReadmitResponse) clone() *ReadmitResponse {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Member = x.Member.clone()
+	return x
+}
+
+func (x *ReadmitResponse) equal(y *ReadmitResponse) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Member.equal(y.Member) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RenewCertificateRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -467,6 +904,38 @@ func (x *RenewCertificateRequest) writeWire(b []byte, i int) int {
 	}
 	i = putBytes(b, i, x.unknownFields)
 	return i
+}
+
+func (x *RenewCertificateRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RenewCertificateRequest) shallow() *RenewCertificateRequest {
+	if x == nil {
+		return nil
+	}
+	return &RenewCertificateRequest{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RenewCertificateRequest) clone() *RenewCertificateRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RenewCertificateRequest) equal(y *RenewCertificateRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *RenewCertificateResponse) sizeWire() (n int) {
@@ -491,6 +960,43 @@ func (x *RenewCertificateResponse) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *RenewCertificateResponse) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Certificates = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RenewCertificateResponse) shallow() *RenewCertificateResponse {
+	if x == nil {
+		return nil
+	}
+	return &RenewCertificateResponse{
+		Certificates:  x.Certificates,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RenewCertificateResponse) clone() *RenewCertificateResponse {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Certificates = cloneList(x.Certificates)
+	return x
+}
+
+func (x *RenewCertificateResponse) equal(y *RenewCertificateResponse) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.Certificates, y.Certificates) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *IssueTicketRequest) sizeWire() (n int) {
@@ -537,6 +1043,54 @@ func (x *IssueTicketRequest) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *IssueTicketRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.HolderKey = r.string()
+		case 18:
+			x.TargetAddress = r.string()
+		case 24:
+			x.Purpose = Purpose(r.varint())
+		case 34:
+			x.Object = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *IssueTicketRequest) shallow() *IssueTicketRequest {
+	if x == nil {
+		return nil
+	}
+	return &IssueTicketRequest{
+		HolderKey:     x.HolderKey,
+		TargetAddress: x.TargetAddress,
+		Purpose:       x.Purpose,
+		Object:        x.Object,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *IssueTicketRequest) clone() *IssueTicketRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *IssueTicketRequest) equal(y *IssueTicketRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.HolderKey == y.HolderKey &&
+		x.TargetAddress == y.TargetAddress &&
+		x.Purpose == y.Purpose &&
+		x.Object == y.Object &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *IssueTicketResponse) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -569,6 +1123,48 @@ func (x *IssueTicketResponse) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *IssueTicketResponse) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Ticket == nil)
+			x.Ticket = readInto(new(Ticket), r.nested())
+		case 18:
+			x.Signed = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *IssueTicketResponse) shallow() *IssueTicketResponse {
+	if x == nil {
+		return nil
+	}
+	return &IssueTicketResponse{
+		Ticket:        x.Ticket,
+		Signed:        x.Signed,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *IssueTicketResponse) clone() *IssueTicketResponse {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Ticket = x.Ticket.clone()
+	return x
+}
+
+func (x *IssueTicketResponse) equal(y *IssueTicketResponse) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Ticket.equal(y.Ticket) &&
+		x.Signed == y.Signed &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Ticket) sizeWire() (n int) {
@@ -631,4 +1227,62 @@ func (x *Ticket) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Ticket) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Holder == nil)
+			x.Holder = readInto(new(Node), r.nested())
+		case 18:
+			x.TargetKey = r.string()
+		case 24:
+			x.Purpose = Purpose(r.varint())
+		case 34:
+			x.Object = r.string()
+		case 40:
+			x.Term = uint64(r.varint())
+		case 48:
+			x.Deadline = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Ticket) shallow() *Ticket {
+	if x == nil {
+		return nil
+	}
+	return &Ticket{
+		Holder:        x.Holder,
+		TargetKey:     x.TargetKey,
+		Purpose:       x.Purpose,
+		Object:        x.Object,
+		Term:          x.Term,
+		Deadline:      x.Deadline,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Ticket) clone() *Ticket {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Holder = x.Holder.clone()
+	return x
+}
+
+func (x *Ticket) equal(y *Ticket) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Holder.equal(y.Holder) &&
+		x.TargetKey == y.TargetKey &&
+		x.Purpose == y.Purpose &&
+		x.Object == y.Object &&
+		x.Term == y.Term &&
+		x.Deadline == y.Deadline &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -84,6 +84,80 @@ func (x *Replication) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Replication) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Epoch == nil)
+			x.Epoch = readInto(new(Incarnation), r.nested())
+		case 18:
+			x.SessionKey = r.bytes()
+		case 26:
+			x.Key = r.bytes()
+		case 32:
+			x.Searching = r.varint() != 0
+		case 42:
+			x.Found = append(x.Found, readInto(new(FoundCopy), r.nested()))
+		case 48:
+			x.RecoverFrom = uint64(r.varint())
+		case 56:
+			x.Restoring = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Replication) shallow() *Replication {
+	if x == nil {
+		return nil
+	}
+	return &Replication{
+		Epoch:         x.Epoch,
+		SessionKey:    x.SessionKey,
+		Key:           x.Key,
+		Searching:     x.Searching,
+		Found:         cloneList(x.Found),
+		RecoverFrom:   x.RecoverFrom,
+		Restoring:     x.Restoring,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Replication) clone() *Replication {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Epoch = x.Epoch.clone()
+	x.SessionKey = cloneList(x.SessionKey)
+	x.Key = cloneList(x.Key)
+	for i, v := range x.Found {
+		x.Found[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Replication) equal(y *Replication) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Found) != len(y.Found) {
+		return false
+	}
+	for i, v := range x.Found {
+		if !(v.equal(y.Found[i])) {
+			return false
+		}
+	}
+	return x.Epoch.equal(y.Epoch) &&
+		equalList(x.SessionKey, y.SessionKey) &&
+		equalList(x.Key, y.Key) &&
+		x.Searching == y.Searching &&
+		x.RecoverFrom == y.RecoverFrom &&
+		x.Restoring == y.Restoring &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Mirror) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -157,6 +231,71 @@ func (x *Mirror) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Mirror) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.InSync = r.varint() != 0
+		case 16:
+			x.Made = r.varint() != 0
+		case 26:
+			x.Key = r.bytes()
+		case 32:
+			x.Partial = r.varint() != 0
+		case 40:
+			x.Retiring = r.varint() != 0
+		case 50:
+			x.Error = r.string()
+		case 56:
+			x.AbsentSince = uint64(r.varint())
+		case 64:
+			x.Percent = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Mirror) shallow() *Mirror {
+	if x == nil {
+		return nil
+	}
+	return &Mirror{
+		InSync:        x.InSync,
+		Made:          x.Made,
+		Key:           x.Key,
+		Partial:       x.Partial,
+		Retiring:      x.Retiring,
+		Error:         x.Error,
+		AbsentSince:   x.AbsentSince,
+		Percent:       x.Percent,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Mirror) clone() *Mirror {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Key = cloneList(x.Key)
+	return x
+}
+
+func (x *Mirror) equal(y *Mirror) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.InSync == y.InSync &&
+		x.Made == y.Made &&
+		equalList(x.Key, y.Key) &&
+		x.Partial == y.Partial &&
+		x.Retiring == y.Retiring &&
+		x.Error == y.Error &&
+		x.AbsentSince == y.AbsentSince &&
+		x.Percent == y.Percent &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CopyID) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -185,6 +324,46 @@ func (x *CopyID) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *CopyID) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Copy = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CopyID) shallow() *CopyID {
+	if x == nil {
+		return nil
+	}
+	return &CopyID{
+		NodeId:        x.NodeId,
+		Copy:          x.Copy,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CopyID) clone() *CopyID {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CopyID) equal(y *CopyID) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Copy == y.Copy &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CopyLabel) sizeWire() (n int) {
@@ -261,6 +440,78 @@ func (x *CopyLabel) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CopyLabel) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Epoch == nil)
+			x.Epoch = readInto(new(Incarnation), r.nested())
+		case 18:
+			r.require(x.Session == nil)
+			x.Session = readInto(new(Incarnation), r.nested())
+		case 24:
+			x.Closed = r.varint() != 0
+		case 34:
+			r.require(x.Wrote == nil)
+			x.Wrote = readInto(new(Incarnation), r.nested())
+		case 42:
+			x.Members = append(x.Members, readInto(new(CopyID), r.nested()))
+		case 48:
+			x.Partial = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CopyLabel) shallow() *CopyLabel {
+	if x == nil {
+		return nil
+	}
+	return &CopyLabel{
+		Epoch:         x.Epoch,
+		Session:       x.Session,
+		Closed:        x.Closed,
+		Wrote:         x.Wrote,
+		Members:       cloneList(x.Members),
+		Partial:       x.Partial,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CopyLabel) clone() *CopyLabel {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Epoch = x.Epoch.clone()
+	x.Session = x.Session.clone()
+	x.Wrote = x.Wrote.clone()
+	for i, v := range x.Members {
+		x.Members[i] = v.clone()
+	}
+	return x
+}
+
+func (x *CopyLabel) equal(y *CopyLabel) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Members) != len(y.Members) {
+		return false
+	}
+	for i, v := range x.Members {
+		if !(v.equal(y.Members[i])) {
+			return false
+		}
+	}
+	return x.Epoch.equal(y.Epoch) &&
+		x.Session.equal(y.Session) &&
+		x.Closed == y.Closed &&
+		x.Wrote.equal(y.Wrote) &&
+		x.Partial == y.Partial &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *FoundCopy) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -314,6 +565,59 @@ func (x *FoundCopy) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *FoundCopy) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Id == nil)
+			x.Id = readInto(new(CopyID), r.nested())
+		case 18:
+			r.require(x.Label == nil)
+			x.Label = readInto(new(CopyLabel), r.nested())
+		case 26:
+			x.Key = r.bytes()
+		case 32:
+			x.SizeMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FoundCopy) shallow() *FoundCopy {
+	if x == nil {
+		return nil
+	}
+	return &FoundCopy{
+		Id:            x.Id,
+		Label:         x.Label,
+		Key:           x.Key,
+		SizeMib:       x.SizeMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FoundCopy) clone() *FoundCopy {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Id = x.Id.clone()
+	x.Label = x.Label.clone()
+	x.Key = cloneList(x.Key)
+	return x
+}
+
+func (x *FoundCopy) equal(y *FoundCopy) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id.equal(y.Id) &&
+		x.Label.equal(y.Label) &&
+		equalList(x.Key, y.Key) &&
+		x.SizeMib == y.SizeMib &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SetChange) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -363,6 +667,57 @@ func (x *SetChange) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetChange) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Kind = SetChangeKind(r.varint())
+		case 16:
+			x.Version = uint64(r.varint())
+		case 26:
+			x.SessionKey = r.bytes()
+		case 34:
+			r.require(x.Id == nil)
+			x.Id = readInto(new(CopyID), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetChange) shallow() *SetChange {
+	if x == nil {
+		return nil
+	}
+	return &SetChange{
+		Kind:          x.Kind,
+		Version:       x.Version,
+		SessionKey:    x.SessionKey,
+		Id:            x.Id,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetChange) clone() *SetChange {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.SessionKey = cloneList(x.SessionKey)
+	x.Id = x.Id.clone()
+	return x
+}
+
+func (x *SetChange) equal(y *SetChange) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Kind == y.Kind &&
+		x.Version == y.Version &&
+		equalList(x.SessionKey, y.SessionKey) &&
+		x.Id.equal(y.Id) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CopyProgress) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -395,6 +750,48 @@ func (x *CopyProgress) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CopyProgress) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Id == nil)
+			x.Id = readInto(new(CopyID), r.nested())
+		case 16:
+			x.Percent = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CopyProgress) shallow() *CopyProgress {
+	if x == nil {
+		return nil
+	}
+	return &CopyProgress{
+		Id:            x.Id,
+		Percent:       x.Percent,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CopyProgress) clone() *CopyProgress {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Id = x.Id.clone()
+	return x
+}
+
+func (x *CopyProgress) equal(y *CopyProgress) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id.equal(y.Id) &&
+		x.Percent == y.Percent &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ReplicationReport) sizeWire() (n int) {
@@ -452,6 +849,69 @@ func (x *ReplicationReport) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ReplicationReport) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Label == nil)
+			x.Label = readInto(new(CopyLabel), r.nested())
+		case 18:
+			x.Key = r.bytes()
+		case 26:
+			r.require(x.Change == nil)
+			x.Change = readInto(new(SetChange), r.nested())
+		case 34:
+			x.Progress = append(x.Progress, readInto(new(CopyProgress), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ReplicationReport) shallow() *ReplicationReport {
+	if x == nil {
+		return nil
+	}
+	return &ReplicationReport{
+		Label:         x.Label,
+		Key:           x.Key,
+		Change:        x.Change,
+		Progress:      cloneList(x.Progress),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ReplicationReport) clone() *ReplicationReport {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Label = x.Label.clone()
+	x.Key = cloneList(x.Key)
+	x.Change = x.Change.clone()
+	for i, v := range x.Progress {
+		x.Progress[i] = v.clone()
+	}
+	return x
+}
+
+func (x *ReplicationReport) equal(y *ReplicationReport) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Progress) != len(y.Progress) {
+		return false
+	}
+	for i, v := range x.Progress {
+		if !(v.equal(y.Progress[i])) {
+			return false
+		}
+	}
+	return x.Label.equal(y.Label) &&
+		equalList(x.Key, y.Key) &&
+		x.Change.equal(y.Change) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ReplicationOrder) sizeWire() (n int) {
@@ -550,6 +1010,99 @@ func (x *ReplicationOrder) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ReplicationOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Generation = uint64(r.varint())
+		case 16:
+			x.Version = uint64(r.varint())
+		case 26:
+			r.require(x.Epoch == nil)
+			x.Epoch = readInto(new(Incarnation), r.nested())
+		case 34:
+			x.SessionKey = r.bytes()
+		case 42:
+			r.require(x.Id == nil)
+			x.Id = readInto(new(CopyID), r.nested())
+		case 48:
+			x.Writer = r.varint() != 0
+		case 58:
+			x.Peers = append(x.Peers, readInto(new(CopyPeer), r.nested()))
+		case 64:
+			x.CatchUpBytesPerSecond = uint64(r.varint())
+		case 74:
+			x.Prefetch = append(x.Prefetch, readInto(new(ArtifactSource), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ReplicationOrder) shallow() *ReplicationOrder {
+	if x == nil {
+		return nil
+	}
+	return &ReplicationOrder{
+		Generation:            x.Generation,
+		Version:               x.Version,
+		Epoch:                 x.Epoch,
+		SessionKey:            x.SessionKey,
+		Id:                    x.Id,
+		Writer:                x.Writer,
+		Peers:                 cloneList(x.Peers),
+		CatchUpBytesPerSecond: x.CatchUpBytesPerSecond,
+		Prefetch:              cloneList(x.Prefetch),
+		unknownFields:         cloneList(x.unknownFields),
+	}
+}
+
+func (x *ReplicationOrder) clone() *ReplicationOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Epoch = x.Epoch.clone()
+	x.SessionKey = cloneList(x.SessionKey)
+	x.Id = x.Id.clone()
+	for i, v := range x.Peers {
+		x.Peers[i] = v.clone()
+	}
+	for i, v := range x.Prefetch {
+		x.Prefetch[i] = v.clone()
+	}
+	return x
+}
+
+func (x *ReplicationOrder) equal(y *ReplicationOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Peers) != len(y.Peers) {
+		return false
+	}
+	for i, v := range x.Peers {
+		if !(v.equal(y.Peers[i])) {
+			return false
+		}
+	}
+	if len(x.Prefetch) != len(y.Prefetch) {
+		return false
+	}
+	for i, v := range x.Prefetch {
+		if !(v.equal(y.Prefetch[i])) {
+			return false
+		}
+	}
+	return x.Generation == y.Generation &&
+		x.Version == y.Version &&
+		x.Epoch.equal(y.Epoch) &&
+		equalList(x.SessionKey, y.SessionKey) &&
+		x.Id.equal(y.Id) &&
+		x.Writer == y.Writer &&
+		x.CatchUpBytesPerSecond == y.CatchUpBytesPerSecond &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CopyPeer) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -606,6 +1159,61 @@ func (x *CopyPeer) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CopyPeer) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Id == nil)
+			x.Id = readInto(new(CopyID), r.nested())
+		case 18:
+			x.Address = r.string()
+		case 26:
+			x.Key = r.bytes()
+		case 32:
+			x.InSync = r.varint() != 0
+		case 40:
+			x.Retiring = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CopyPeer) shallow() *CopyPeer {
+	if x == nil {
+		return nil
+	}
+	return &CopyPeer{
+		Id:            x.Id,
+		Address:       x.Address,
+		Key:           x.Key,
+		InSync:        x.InSync,
+		Retiring:      x.Retiring,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CopyPeer) clone() *CopyPeer {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Id = x.Id.clone()
+	x.Key = cloneList(x.Key)
+	return x
+}
+
+func (x *CopyPeer) equal(y *CopyPeer) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id.equal(y.Id) &&
+		x.Address == y.Address &&
+		equalList(x.Key, y.Key) &&
+		x.InSync == y.InSync &&
+		x.Retiring == y.Retiring &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ArtifactSource) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -638,4 +1246,53 @@ func (x *ArtifactSource) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ArtifactSource) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Artifact == nil)
+			x.Artifact = readInto(new(Artifact), r.nested())
+		case 18:
+			x.Addresses = append(x.Addresses, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ArtifactSource) shallow() *ArtifactSource {
+	if x == nil {
+		return nil
+	}
+	return &ArtifactSource{
+		Artifact:      x.Artifact,
+		Addresses:     cloneList(x.Addresses),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ArtifactSource) clone() *ArtifactSource {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Artifact = x.Artifact.clone()
+	return x
+}
+
+func (x *ArtifactSource) equal(y *ArtifactSource) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Addresses) != len(y.Addresses) {
+		return false
+	}
+	for i, v := range x.Addresses {
+		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	return x.Artifact.equal(y.Artifact) &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -105,3 +105,81 @@ func (x *LeftDisk) writeWire(b []byte, i int) int {
 	}
 	return i
 }
+
+func (x *LeftDisk) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Id = r.string()
+		case 18:
+			x.Node = r.string()
+		case 26:
+			x.Vm = r.string()
+		case 34:
+			x.VmUid = r.string()
+		case 42:
+			x.Disk = r.string()
+		case 50:
+			x.Reason = r.string()
+		case 58:
+			r.require(x.LeftTime == nil)
+			x.LeftTime = r.timestamp()
+		case 64:
+			x.SizeBytes = uint64(r.varint())
+		case 72:
+			x.Format = VolumeFormat(r.varint())
+		case 80:
+			x.SizeMib = uint64(r.varint())
+		case 90:
+			x.Path = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *LeftDisk) shallow() *LeftDisk {
+	if x == nil {
+		return nil
+	}
+	return &LeftDisk{
+		Id:            x.Id,
+		Node:          x.Node,
+		Vm:            x.Vm,
+		VmUid:         x.VmUid,
+		Disk:          x.Disk,
+		Reason:        x.Reason,
+		LeftTime:      x.LeftTime,
+		SizeBytes:     x.SizeBytes,
+		Format:        x.Format,
+		SizeMib:       x.SizeMib,
+		Path:          x.Path,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *LeftDisk) clone() *LeftDisk {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.LeftTime = cloneTimestamp(x.LeftTime)
+	return x
+}
+
+func (x *LeftDisk) equal(y *LeftDisk) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.Node == y.Node &&
+		x.Vm == y.Vm &&
+		x.VmUid == y.VmUid &&
+		x.Disk == y.Disk &&
+		x.Reason == y.Reason &&
+		equalTimestamp(x.LeftTime, y.LeftTime) &&
+		x.SizeBytes == y.SizeBytes &&
+		x.Format == y.Format &&
+		x.SizeMib == y.SizeMib &&
+		x.Path == y.Path &&
+		equalList(x.unknownFields, y.unknownFields)
+}

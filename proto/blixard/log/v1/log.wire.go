@@ -736,6 +736,717 @@ func (x *Command) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Command) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.LoggedTime = uint64(r.varint())
+		case 16:
+			x.WallTime = int64(r.varint())
+		case 26:
+			x.RequestId = r.string()
+		case 34:
+			x.Principal = r.string()
+		case 42:
+			x.PayloadHash = r.bytes()
+		case 48:
+			x.Session = uint64(r.varint())
+		case 1850:
+			x.IfUid = r.string()
+		case 1856:
+			x.IfRevision = uint64(r.varint())
+		case 1872:
+			x.IfSession = uint64(r.varint())
+		case 1866:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(TagChange), r.nested())
+		case 3202:
+			r.require(x.Credential == nil)
+			x.Credential = readInto(new(Credential), r.nested())
+		case 82:
+			r.require(x.Op == nil)
+			x.Op = &Command_Init{readInto(new(InitOp), r.nested())}
+		case 90:
+			r.require(x.Op == nil)
+			x.Op = &Command_CreateVm{readInto(new(CreateVMOp), r.nested())}
+		case 98:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteVm{readInto(new(DeleteVMOp), r.nested())}
+		case 106:
+			r.require(x.Op == nil)
+			x.Op = &Command_Power{readInto(new(PowerOp), r.nested())}
+		case 114:
+			r.require(x.Op == nil)
+			x.Op = &Command_Cordon{readInto(new(CordonOp), r.nested())}
+		case 122:
+			r.require(x.Op == nil)
+			x.Op = &Command_AddNode{readInto(new(AddNodeOp), r.nested())}
+		case 130:
+			r.require(x.Op == nil)
+			x.Op = &Command_RemoveNode{readInto(new(RemoveNodeOp), r.nested())}
+		case 138:
+			r.require(x.Op == nil)
+			x.Op = &Command_HostBoot{readInto(new(HostBootOp), r.nested())}
+		case 146:
+			r.require(x.Op == nil)
+			x.Op = &Command_HostReport{readInto(new(HostReportOp), r.nested())}
+		case 154:
+			r.require(x.Op == nil)
+			x.Op = &Command_Suspect{readInto(new(SuspectOp), r.nested())}
+		case 162:
+			r.require(x.Op == nil)
+			x.Op = &Command_Fence{readInto(new(FenceOp), r.nested())}
+		case 170:
+			r.require(x.Op == nil)
+			x.Op = &Command_Announce{readInto(new(AnnounceOp), r.nested())}
+		case 178:
+			r.require(x.Op == nil)
+			x.Op = &Command_Tag{readInto(new(TagOp), r.nested())}
+		case 186:
+			r.require(x.Op == nil)
+			x.Op = &Command_Collect{readInto(new(CollectOp), r.nested())}
+		case 194:
+			r.require(x.Op == nil)
+			x.Op = &Command_Place{readInto(new(PlaceOp), r.nested())}
+		case 202:
+			r.require(x.Op == nil)
+			x.Op = &Command_UpdateVm{readInto(new(UpdateVMOp), r.nested())}
+		case 210:
+			r.require(x.Op == nil)
+			x.Op = &Command_RollbackVm{readInto(new(RollbackVMOp), r.nested())}
+		case 218:
+			r.require(x.Op == nil)
+			x.Op = &Command_BuildVm{readInto(new(BuildVMOp), r.nested())}
+		case 226:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetPins{readInto(new(SetPinsOp), r.nested())}
+		case 234:
+			r.require(x.Op == nil)
+			x.Op = &Command_Clone{readInto(new(CloneOp), r.nested())}
+		case 242:
+			r.require(x.Op == nil)
+			x.Op = &Command_Pause{readInto(new(PauseOp), r.nested())}
+		case 250:
+			r.require(x.Op == nil)
+			x.Op = &Command_Level{readInto(new(LevelOp), r.nested())}
+		case 1282:
+			r.require(x.Op == nil)
+			x.Op = &Command_SessionOp{readInto(new(SessionOp), r.nested())}
+		case 258:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetSettings{readInto(new(SetSettingsOp), r.nested())}
+		case 482:
+			r.require(x.Op == nil)
+			x.Op = &Command_Drain{readInto(new(DrainOp), r.nested())}
+		case 490:
+			r.require(x.Op == nil)
+			x.Op = &Command_RestoreNode{readInto(new(RestoreNodeOp), r.nested())}
+		case 642:
+			r.require(x.Op == nil)
+			x.Op = &Command_CreateNetwork{readInto(new(CreateNetworkOp), r.nested())}
+		case 650:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteNetwork{readInto(new(DeleteNetworkOp), r.nested())}
+		case 658:
+			r.require(x.Op == nil)
+			x.Op = &Command_AllowHostPorts{readInto(new(AllowHostPortsOp), r.nested())}
+		case 666:
+			r.require(x.Op == nil)
+			x.Op = &Command_AddFloatingAddress{readInto(new(AddFloatingAddressOp), r.nested())}
+		case 674:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteFloatingAddress{readInto(new(DeleteFloatingAddressOp), r.nested())}
+		case 1122:
+			r.require(x.Op == nil)
+			x.Op = &Command_CreateSnapshot{readInto(new(CreateSnapshotOp), r.nested())}
+		case 1130:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteSnapshot{readInto(new(DeleteSnapshotOp), r.nested())}
+		case 1138:
+			r.require(x.Op == nil)
+			x.Op = &Command_RestoreSnapshot{readInto(new(RestoreSnapshotOp), r.nested())}
+		case 1146:
+			r.require(x.Op == nil)
+			x.Op = &Command_CloneSnapshot{readInto(new(CloneSnapshotOp), r.nested())}
+		case 1154:
+			r.require(x.Op == nil)
+			x.Op = &Command_AddSnapshot{readInto(new(AddSnapshotOp), r.nested())}
+		case 1162:
+			r.require(x.Op == nil)
+			x.Op = &Command_SnapshotAdded{readInto(new(SnapshotAddedOp), r.nested())}
+		case 266:
+			r.require(x.Op == nil)
+			x.Op = &Command_Restore{readInto(new(RestoreOp), r.nested())}
+		case 274:
+			r.require(x.Op == nil)
+			x.Op = &Command_Settle{readInto(new(SettleOp), r.nested())}
+		case 282:
+			r.require(x.Op == nil)
+			x.Op = &Command_Readmit{readInto(new(ReadmitOp), r.nested())}
+		case 290:
+			r.require(x.Op == nil)
+			x.Op = &Command_ConfirmOff{readInto(new(ConfirmOffOp), r.nested())}
+		case 298:
+			r.require(x.Op == nil)
+			x.Op = &Command_ConfirmOldOff{readInto(new(ConfirmOldOffOp), r.nested())}
+		case 802:
+			r.require(x.Op == nil)
+			x.Op = &Command_MigrateVm{readInto(new(MigrateVMOp), r.nested())}
+		case 810:
+			r.require(x.Op == nil)
+			x.Op = &Command_CancelMigration{readInto(new(CancelMigrationOp), r.nested())}
+		case 818:
+			r.require(x.Op == nil)
+			x.Op = &Command_Switch{readInto(new(SwitchOp), r.nested())}
+		case 962:
+			r.require(x.Op == nil)
+			x.Op = &Command_CreateVolume{readInto(new(CreateVolumeOp), r.nested())}
+		case 970:
+			r.require(x.Op == nil)
+			x.Op = &Command_GrowVolume{readInto(new(GrowVolumeOp), r.nested())}
+		case 978:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteVolume{readInto(new(DeleteVolumeOp), r.nested())}
+		case 3042:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetCopies{readInto(new(SetCopiesOp), r.nested())}
+		case 3050:
+			r.require(x.Op == nil)
+			x.Op = &Command_RecoverVolume{readInto(new(RecoverVolumeOp), r.nested())}
+		case 3058:
+			r.require(x.Op == nil)
+			x.Op = &Command_RepairCopies{readInto(new(RepairCopiesOp), r.nested())}
+		case 3210:
+			r.require(x.Op == nil)
+			x.Op = &Command_CreateToken{readInto(new(CreateTokenOp), r.nested())}
+		case 3218:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteToken{readInto(new(DeleteTokenOp), r.nested())}
+		case 3226:
+			r.require(x.Op == nil)
+			x.Op = &Command_Login{readInto(new(LoginOp), r.nested())}
+		case 3234:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetRole{readInto(new(SetRoleOp), r.nested())}
+		case 3242:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteUser{readInto(new(DeleteUserOp), r.nested())}
+		case 3250:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetAuthority{readInto(new(SetAuthorityOp), r.nested())}
+		case 3258:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetAddress{readInto(new(SetAddressOp), r.nested())}
+		case 3522:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetVote{readInto(new(SetVoteOp), r.nested())}
+		case 3530:
+			r.require(x.Op == nil)
+			x.Op = &Command_Absence{readInto(new(AbsenceOp), r.nested())}
+		case 1602:
+			r.require(x.Op == nil)
+			x.Op = &Command_Found{readInto(new(FoundOp), r.nested())}
+		case 2402:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetHostKey{readInto(new(SetHostKeyOp), r.nested())}
+		case 5522:
+			r.require(x.Op == nil)
+			x.Op = &Command_PutSecret{readInto(new(PutSecretOp), r.nested())}
+		case 5530:
+			r.require(x.Op == nil)
+			x.Op = &Command_ResealSecret{readInto(new(ResealSecretOp), r.nested())}
+		case 5538:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteSecret{readInto(new(DeleteSecretOp), r.nested())}
+		case 1842:
+			r.require(x.Op == nil)
+			x.Op = &Command_TagOnly{readInto(new(TagOnlyOp), r.nested())}
+		case 2002:
+			r.require(x.Op == nil)
+			x.Op = &Command_AddContainer{readInto(new(AddContainerOp), r.nested())}
+		case 2010:
+			r.require(x.Op == nil)
+			x.Op = &Command_DeleteImage{readInto(new(DeleteImageOp), r.nested())}
+		case 2018:
+			r.require(x.Op == nil)
+			x.Op = &Command_SetKernel{readInto(new(SetKernelOp), r.nested())}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Command) shallow() *Command {
+	if x == nil {
+		return nil
+	}
+	return &Command{
+		LoggedTime:    x.LoggedTime,
+		WallTime:      x.WallTime,
+		RequestId:     x.RequestId,
+		Principal:     x.Principal,
+		PayloadHash:   x.PayloadHash,
+		Session:       x.Session,
+		IfUid:         x.IfUid,
+		IfRevision:    x.IfRevision,
+		Tags:          x.Tags,
+		IfSession:     x.IfSession,
+		Credential:    x.Credential,
+		Op:            x.Op,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Command) clone() *Command {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.PayloadHash = cloneList(x.PayloadHash)
+	x.Tags = x.Tags.clone()
+	x.Credential = x.Credential.clone()
+	switch o := x.Op.(type) {
+	case *Command_Init:
+		x.Op = &Command_Init{o.Init.clone()}
+	case *Command_CreateVm:
+		x.Op = &Command_CreateVm{o.CreateVm.clone()}
+	case *Command_DeleteVm:
+		x.Op = &Command_DeleteVm{o.DeleteVm.clone()}
+	case *Command_Power:
+		x.Op = &Command_Power{o.Power.clone()}
+	case *Command_Cordon:
+		x.Op = &Command_Cordon{o.Cordon.clone()}
+	case *Command_AddNode:
+		x.Op = &Command_AddNode{o.AddNode.clone()}
+	case *Command_RemoveNode:
+		x.Op = &Command_RemoveNode{o.RemoveNode.clone()}
+	case *Command_HostBoot:
+		x.Op = &Command_HostBoot{o.HostBoot.clone()}
+	case *Command_HostReport:
+		x.Op = &Command_HostReport{o.HostReport.clone()}
+	case *Command_Suspect:
+		x.Op = &Command_Suspect{o.Suspect.clone()}
+	case *Command_Fence:
+		x.Op = &Command_Fence{o.Fence.clone()}
+	case *Command_Announce:
+		x.Op = &Command_Announce{o.Announce.clone()}
+	case *Command_Tag:
+		x.Op = &Command_Tag{o.Tag.clone()}
+	case *Command_Collect:
+		x.Op = &Command_Collect{o.Collect.clone()}
+	case *Command_Place:
+		x.Op = &Command_Place{o.Place.clone()}
+	case *Command_UpdateVm:
+		x.Op = &Command_UpdateVm{o.UpdateVm.clone()}
+	case *Command_RollbackVm:
+		x.Op = &Command_RollbackVm{o.RollbackVm.clone()}
+	case *Command_BuildVm:
+		x.Op = &Command_BuildVm{o.BuildVm.clone()}
+	case *Command_SetPins:
+		x.Op = &Command_SetPins{o.SetPins.clone()}
+	case *Command_Clone:
+		x.Op = &Command_Clone{o.Clone.clone()}
+	case *Command_Pause:
+		x.Op = &Command_Pause{o.Pause.clone()}
+	case *Command_Level:
+		x.Op = &Command_Level{o.Level.clone()}
+	case *Command_SessionOp:
+		x.Op = &Command_SessionOp{o.SessionOp.clone()}
+	case *Command_SetSettings:
+		x.Op = &Command_SetSettings{o.SetSettings.clone()}
+	case *Command_Drain:
+		x.Op = &Command_Drain{o.Drain.clone()}
+	case *Command_RestoreNode:
+		x.Op = &Command_RestoreNode{o.RestoreNode.clone()}
+	case *Command_CreateNetwork:
+		x.Op = &Command_CreateNetwork{o.CreateNetwork.clone()}
+	case *Command_DeleteNetwork:
+		x.Op = &Command_DeleteNetwork{o.DeleteNetwork.clone()}
+	case *Command_AllowHostPorts:
+		x.Op = &Command_AllowHostPorts{o.AllowHostPorts.clone()}
+	case *Command_AddFloatingAddress:
+		x.Op = &Command_AddFloatingAddress{o.AddFloatingAddress.clone()}
+	case *Command_DeleteFloatingAddress:
+		x.Op = &Command_DeleteFloatingAddress{o.DeleteFloatingAddress.clone()}
+	case *Command_CreateSnapshot:
+		x.Op = &Command_CreateSnapshot{o.CreateSnapshot.clone()}
+	case *Command_DeleteSnapshot:
+		x.Op = &Command_DeleteSnapshot{o.DeleteSnapshot.clone()}
+	case *Command_RestoreSnapshot:
+		x.Op = &Command_RestoreSnapshot{o.RestoreSnapshot.clone()}
+	case *Command_CloneSnapshot:
+		x.Op = &Command_CloneSnapshot{o.CloneSnapshot.clone()}
+	case *Command_AddSnapshot:
+		x.Op = &Command_AddSnapshot{o.AddSnapshot.clone()}
+	case *Command_SnapshotAdded:
+		x.Op = &Command_SnapshotAdded{o.SnapshotAdded.clone()}
+	case *Command_Restore:
+		x.Op = &Command_Restore{o.Restore.clone()}
+	case *Command_Settle:
+		x.Op = &Command_Settle{o.Settle.clone()}
+	case *Command_Readmit:
+		x.Op = &Command_Readmit{o.Readmit.clone()}
+	case *Command_ConfirmOff:
+		x.Op = &Command_ConfirmOff{o.ConfirmOff.clone()}
+	case *Command_ConfirmOldOff:
+		x.Op = &Command_ConfirmOldOff{o.ConfirmOldOff.clone()}
+	case *Command_MigrateVm:
+		x.Op = &Command_MigrateVm{o.MigrateVm.clone()}
+	case *Command_CancelMigration:
+		x.Op = &Command_CancelMigration{o.CancelMigration.clone()}
+	case *Command_Switch:
+		x.Op = &Command_Switch{o.Switch.clone()}
+	case *Command_CreateVolume:
+		x.Op = &Command_CreateVolume{o.CreateVolume.clone()}
+	case *Command_GrowVolume:
+		x.Op = &Command_GrowVolume{o.GrowVolume.clone()}
+	case *Command_DeleteVolume:
+		x.Op = &Command_DeleteVolume{o.DeleteVolume.clone()}
+	case *Command_SetCopies:
+		x.Op = &Command_SetCopies{o.SetCopies.clone()}
+	case *Command_RecoverVolume:
+		x.Op = &Command_RecoverVolume{o.RecoverVolume.clone()}
+	case *Command_RepairCopies:
+		x.Op = &Command_RepairCopies{o.RepairCopies.clone()}
+	case *Command_CreateToken:
+		x.Op = &Command_CreateToken{o.CreateToken.clone()}
+	case *Command_DeleteToken:
+		x.Op = &Command_DeleteToken{o.DeleteToken.clone()}
+	case *Command_Login:
+		x.Op = &Command_Login{o.Login.clone()}
+	case *Command_SetRole:
+		x.Op = &Command_SetRole{o.SetRole.clone()}
+	case *Command_DeleteUser:
+		x.Op = &Command_DeleteUser{o.DeleteUser.clone()}
+	case *Command_SetAuthority:
+		x.Op = &Command_SetAuthority{o.SetAuthority.clone()}
+	case *Command_SetAddress:
+		x.Op = &Command_SetAddress{o.SetAddress.clone()}
+	case *Command_SetVote:
+		x.Op = &Command_SetVote{o.SetVote.clone()}
+	case *Command_Absence:
+		x.Op = &Command_Absence{o.Absence.clone()}
+	case *Command_Found:
+		x.Op = &Command_Found{o.Found.clone()}
+	case *Command_SetHostKey:
+		x.Op = &Command_SetHostKey{o.SetHostKey.clone()}
+	case *Command_PutSecret:
+		x.Op = &Command_PutSecret{o.PutSecret.clone()}
+	case *Command_ResealSecret:
+		x.Op = &Command_ResealSecret{o.ResealSecret.clone()}
+	case *Command_DeleteSecret:
+		x.Op = &Command_DeleteSecret{o.DeleteSecret.clone()}
+	case *Command_TagOnly:
+		x.Op = &Command_TagOnly{o.TagOnly.clone()}
+	case *Command_AddContainer:
+		x.Op = &Command_AddContainer{o.AddContainer.clone()}
+	case *Command_DeleteImage:
+		x.Op = &Command_DeleteImage{o.DeleteImage.clone()}
+	case *Command_SetKernel:
+		x.Op = &Command_SetKernel{o.SetKernel.clone()}
+	}
+	return x
+}
+
+func (x *Command) equal(y *Command) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Op.(type) {
+	case *Command_Init:
+		if p, ok := y.Op.(*Command_Init); !ok || !(o.Init.equal(p.Init)) {
+			return false
+		}
+	case *Command_CreateVm:
+		if p, ok := y.Op.(*Command_CreateVm); !ok || !(o.CreateVm.equal(p.CreateVm)) {
+			return false
+		}
+	case *Command_DeleteVm:
+		if p, ok := y.Op.(*Command_DeleteVm); !ok || !(o.DeleteVm.equal(p.DeleteVm)) {
+			return false
+		}
+	case *Command_Power:
+		if p, ok := y.Op.(*Command_Power); !ok || !(o.Power.equal(p.Power)) {
+			return false
+		}
+	case *Command_Cordon:
+		if p, ok := y.Op.(*Command_Cordon); !ok || !(o.Cordon.equal(p.Cordon)) {
+			return false
+		}
+	case *Command_AddNode:
+		if p, ok := y.Op.(*Command_AddNode); !ok || !(o.AddNode.equal(p.AddNode)) {
+			return false
+		}
+	case *Command_RemoveNode:
+		if p, ok := y.Op.(*Command_RemoveNode); !ok || !(o.RemoveNode.equal(p.RemoveNode)) {
+			return false
+		}
+	case *Command_HostBoot:
+		if p, ok := y.Op.(*Command_HostBoot); !ok || !(o.HostBoot.equal(p.HostBoot)) {
+			return false
+		}
+	case *Command_HostReport:
+		if p, ok := y.Op.(*Command_HostReport); !ok || !(o.HostReport.equal(p.HostReport)) {
+			return false
+		}
+	case *Command_Suspect:
+		if p, ok := y.Op.(*Command_Suspect); !ok || !(o.Suspect.equal(p.Suspect)) {
+			return false
+		}
+	case *Command_Fence:
+		if p, ok := y.Op.(*Command_Fence); !ok || !(o.Fence.equal(p.Fence)) {
+			return false
+		}
+	case *Command_Announce:
+		if p, ok := y.Op.(*Command_Announce); !ok || !(o.Announce.equal(p.Announce)) {
+			return false
+		}
+	case *Command_Tag:
+		if p, ok := y.Op.(*Command_Tag); !ok || !(o.Tag.equal(p.Tag)) {
+			return false
+		}
+	case *Command_Collect:
+		if p, ok := y.Op.(*Command_Collect); !ok || !(o.Collect.equal(p.Collect)) {
+			return false
+		}
+	case *Command_Place:
+		if p, ok := y.Op.(*Command_Place); !ok || !(o.Place.equal(p.Place)) {
+			return false
+		}
+	case *Command_UpdateVm:
+		if p, ok := y.Op.(*Command_UpdateVm); !ok || !(o.UpdateVm.equal(p.UpdateVm)) {
+			return false
+		}
+	case *Command_RollbackVm:
+		if p, ok := y.Op.(*Command_RollbackVm); !ok || !(o.RollbackVm.equal(p.RollbackVm)) {
+			return false
+		}
+	case *Command_BuildVm:
+		if p, ok := y.Op.(*Command_BuildVm); !ok || !(o.BuildVm.equal(p.BuildVm)) {
+			return false
+		}
+	case *Command_SetPins:
+		if p, ok := y.Op.(*Command_SetPins); !ok || !(o.SetPins.equal(p.SetPins)) {
+			return false
+		}
+	case *Command_Clone:
+		if p, ok := y.Op.(*Command_Clone); !ok || !(o.Clone.equal(p.Clone)) {
+			return false
+		}
+	case *Command_Pause:
+		if p, ok := y.Op.(*Command_Pause); !ok || !(o.Pause.equal(p.Pause)) {
+			return false
+		}
+	case *Command_Level:
+		if p, ok := y.Op.(*Command_Level); !ok || !(o.Level.equal(p.Level)) {
+			return false
+		}
+	case *Command_SessionOp:
+		if p, ok := y.Op.(*Command_SessionOp); !ok || !(o.SessionOp.equal(p.SessionOp)) {
+			return false
+		}
+	case *Command_SetSettings:
+		if p, ok := y.Op.(*Command_SetSettings); !ok || !(o.SetSettings.equal(p.SetSettings)) {
+			return false
+		}
+	case *Command_Drain:
+		if p, ok := y.Op.(*Command_Drain); !ok || !(o.Drain.equal(p.Drain)) {
+			return false
+		}
+	case *Command_RestoreNode:
+		if p, ok := y.Op.(*Command_RestoreNode); !ok || !(o.RestoreNode.equal(p.RestoreNode)) {
+			return false
+		}
+	case *Command_CreateNetwork:
+		if p, ok := y.Op.(*Command_CreateNetwork); !ok || !(o.CreateNetwork.equal(p.CreateNetwork)) {
+			return false
+		}
+	case *Command_DeleteNetwork:
+		if p, ok := y.Op.(*Command_DeleteNetwork); !ok || !(o.DeleteNetwork.equal(p.DeleteNetwork)) {
+			return false
+		}
+	case *Command_AllowHostPorts:
+		if p, ok := y.Op.(*Command_AllowHostPorts); !ok || !(o.AllowHostPorts.equal(p.AllowHostPorts)) {
+			return false
+		}
+	case *Command_AddFloatingAddress:
+		if p, ok := y.Op.(*Command_AddFloatingAddress); !ok || !(o.AddFloatingAddress.equal(p.AddFloatingAddress)) {
+			return false
+		}
+	case *Command_DeleteFloatingAddress:
+		if p, ok := y.Op.(*Command_DeleteFloatingAddress); !ok || !(o.DeleteFloatingAddress.equal(p.DeleteFloatingAddress)) {
+			return false
+		}
+	case *Command_CreateSnapshot:
+		if p, ok := y.Op.(*Command_CreateSnapshot); !ok || !(o.CreateSnapshot.equal(p.CreateSnapshot)) {
+			return false
+		}
+	case *Command_DeleteSnapshot:
+		if p, ok := y.Op.(*Command_DeleteSnapshot); !ok || !(o.DeleteSnapshot.equal(p.DeleteSnapshot)) {
+			return false
+		}
+	case *Command_RestoreSnapshot:
+		if p, ok := y.Op.(*Command_RestoreSnapshot); !ok || !(o.RestoreSnapshot.equal(p.RestoreSnapshot)) {
+			return false
+		}
+	case *Command_CloneSnapshot:
+		if p, ok := y.Op.(*Command_CloneSnapshot); !ok || !(o.CloneSnapshot.equal(p.CloneSnapshot)) {
+			return false
+		}
+	case *Command_AddSnapshot:
+		if p, ok := y.Op.(*Command_AddSnapshot); !ok || !(o.AddSnapshot.equal(p.AddSnapshot)) {
+			return false
+		}
+	case *Command_SnapshotAdded:
+		if p, ok := y.Op.(*Command_SnapshotAdded); !ok || !(o.SnapshotAdded.equal(p.SnapshotAdded)) {
+			return false
+		}
+	case *Command_Restore:
+		if p, ok := y.Op.(*Command_Restore); !ok || !(o.Restore.equal(p.Restore)) {
+			return false
+		}
+	case *Command_Settle:
+		if p, ok := y.Op.(*Command_Settle); !ok || !(o.Settle.equal(p.Settle)) {
+			return false
+		}
+	case *Command_Readmit:
+		if p, ok := y.Op.(*Command_Readmit); !ok || !(o.Readmit.equal(p.Readmit)) {
+			return false
+		}
+	case *Command_ConfirmOff:
+		if p, ok := y.Op.(*Command_ConfirmOff); !ok || !(o.ConfirmOff.equal(p.ConfirmOff)) {
+			return false
+		}
+	case *Command_ConfirmOldOff:
+		if p, ok := y.Op.(*Command_ConfirmOldOff); !ok || !(o.ConfirmOldOff.equal(p.ConfirmOldOff)) {
+			return false
+		}
+	case *Command_MigrateVm:
+		if p, ok := y.Op.(*Command_MigrateVm); !ok || !(o.MigrateVm.equal(p.MigrateVm)) {
+			return false
+		}
+	case *Command_CancelMigration:
+		if p, ok := y.Op.(*Command_CancelMigration); !ok || !(o.CancelMigration.equal(p.CancelMigration)) {
+			return false
+		}
+	case *Command_Switch:
+		if p, ok := y.Op.(*Command_Switch); !ok || !(o.Switch.equal(p.Switch)) {
+			return false
+		}
+	case *Command_CreateVolume:
+		if p, ok := y.Op.(*Command_CreateVolume); !ok || !(o.CreateVolume.equal(p.CreateVolume)) {
+			return false
+		}
+	case *Command_GrowVolume:
+		if p, ok := y.Op.(*Command_GrowVolume); !ok || !(o.GrowVolume.equal(p.GrowVolume)) {
+			return false
+		}
+	case *Command_DeleteVolume:
+		if p, ok := y.Op.(*Command_DeleteVolume); !ok || !(o.DeleteVolume.equal(p.DeleteVolume)) {
+			return false
+		}
+	case *Command_SetCopies:
+		if p, ok := y.Op.(*Command_SetCopies); !ok || !(o.SetCopies.equal(p.SetCopies)) {
+			return false
+		}
+	case *Command_RecoverVolume:
+		if p, ok := y.Op.(*Command_RecoverVolume); !ok || !(o.RecoverVolume.equal(p.RecoverVolume)) {
+			return false
+		}
+	case *Command_RepairCopies:
+		if p, ok := y.Op.(*Command_RepairCopies); !ok || !(o.RepairCopies.equal(p.RepairCopies)) {
+			return false
+		}
+	case *Command_CreateToken:
+		if p, ok := y.Op.(*Command_CreateToken); !ok || !(o.CreateToken.equal(p.CreateToken)) {
+			return false
+		}
+	case *Command_DeleteToken:
+		if p, ok := y.Op.(*Command_DeleteToken); !ok || !(o.DeleteToken.equal(p.DeleteToken)) {
+			return false
+		}
+	case *Command_Login:
+		if p, ok := y.Op.(*Command_Login); !ok || !(o.Login.equal(p.Login)) {
+			return false
+		}
+	case *Command_SetRole:
+		if p, ok := y.Op.(*Command_SetRole); !ok || !(o.SetRole.equal(p.SetRole)) {
+			return false
+		}
+	case *Command_DeleteUser:
+		if p, ok := y.Op.(*Command_DeleteUser); !ok || !(o.DeleteUser.equal(p.DeleteUser)) {
+			return false
+		}
+	case *Command_SetAuthority:
+		if p, ok := y.Op.(*Command_SetAuthority); !ok || !(o.SetAuthority.equal(p.SetAuthority)) {
+			return false
+		}
+	case *Command_SetAddress:
+		if p, ok := y.Op.(*Command_SetAddress); !ok || !(o.SetAddress.equal(p.SetAddress)) {
+			return false
+		}
+	case *Command_SetVote:
+		if p, ok := y.Op.(*Command_SetVote); !ok || !(o.SetVote.equal(p.SetVote)) {
+			return false
+		}
+	case *Command_Absence:
+		if p, ok := y.Op.(*Command_Absence); !ok || !(o.Absence.equal(p.Absence)) {
+			return false
+		}
+	case *Command_Found:
+		if p, ok := y.Op.(*Command_Found); !ok || !(o.Found.equal(p.Found)) {
+			return false
+		}
+	case *Command_SetHostKey:
+		if p, ok := y.Op.(*Command_SetHostKey); !ok || !(o.SetHostKey.equal(p.SetHostKey)) {
+			return false
+		}
+	case *Command_PutSecret:
+		if p, ok := y.Op.(*Command_PutSecret); !ok || !(o.PutSecret.equal(p.PutSecret)) {
+			return false
+		}
+	case *Command_ResealSecret:
+		if p, ok := y.Op.(*Command_ResealSecret); !ok || !(o.ResealSecret.equal(p.ResealSecret)) {
+			return false
+		}
+	case *Command_DeleteSecret:
+		if p, ok := y.Op.(*Command_DeleteSecret); !ok || !(o.DeleteSecret.equal(p.DeleteSecret)) {
+			return false
+		}
+	case *Command_TagOnly:
+		if p, ok := y.Op.(*Command_TagOnly); !ok || !(o.TagOnly.equal(p.TagOnly)) {
+			return false
+		}
+	case *Command_AddContainer:
+		if p, ok := y.Op.(*Command_AddContainer); !ok || !(o.AddContainer.equal(p.AddContainer)) {
+			return false
+		}
+	case *Command_DeleteImage:
+		if p, ok := y.Op.(*Command_DeleteImage); !ok || !(o.DeleteImage.equal(p.DeleteImage)) {
+			return false
+		}
+	case *Command_SetKernel:
+		if p, ok := y.Op.(*Command_SetKernel); !ok || !(o.SetKernel.equal(p.SetKernel)) {
+			return false
+		}
+	default:
+		if y.Op != nil {
+			return false
+		}
+	}
+	return x.LoggedTime == y.LoggedTime &&
+		x.WallTime == y.WallTime &&
+		x.RequestId == y.RequestId &&
+		x.Principal == y.Principal &&
+		equalList(x.PayloadHash, y.PayloadHash) &&
+		x.Session == y.Session &&
+		x.IfUid == y.IfUid &&
+		x.IfRevision == y.IfRevision &&
+		x.Tags.equal(y.Tags) &&
+		x.IfSession == y.IfSession &&
+		x.Credential.equal(y.Credential) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SessionOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -771,6 +1482,50 @@ func (x *SessionOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *SessionOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 16:
+			x.End = r.varint() != 0
+		case 26:
+			x.Lock = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SessionOp) shallow() *SessionOp {
+	if x == nil {
+		return nil
+	}
+	return &SessionOp{
+		Id:            x.Id,
+		End:           x.End,
+		Lock:          x.Lock,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SessionOp) clone() *SessionOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SessionOp) equal(y *SessionOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.End == y.End &&
+		x.Lock == y.Lock &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *TagChange) sizeWire() (n int) {
@@ -835,6 +1590,70 @@ func (x *TagChange) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *TagChange) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.mapEntry(&x.Labels)
+		case 18:
+			x.RemoveLabels = append(x.RemoveLabels, r.string())
+		case 26:
+			r.mapEntry(&x.Annotations)
+		case 34:
+			x.RemoveAnnotations = append(x.RemoveAnnotations, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *TagChange) shallow() *TagChange {
+	if x == nil {
+		return nil
+	}
+	return &TagChange{
+		Labels:            x.Labels,
+		RemoveLabels:      cloneList(x.RemoveLabels),
+		Annotations:       x.Annotations,
+		RemoveAnnotations: cloneList(x.RemoveAnnotations),
+		unknownFields:     cloneList(x.unknownFields),
+	}
+}
+
+func (x *TagChange) clone() *TagChange {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Labels = cloneMap(x.Labels)
+	x.Annotations = cloneMap(x.Annotations)
+	return x
+}
+
+func (x *TagChange) equal(y *TagChange) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.RemoveLabels) != len(y.RemoveLabels) {
+		return false
+	}
+	for i, v := range x.RemoveLabels {
+		if !(v == y.RemoveLabels[i]) {
+			return false
+		}
+	}
+	if len(x.RemoveAnnotations) != len(y.RemoveAnnotations) {
+		return false
+	}
+	for i, v := range x.RemoveAnnotations {
+		if !(v == y.RemoveAnnotations[i]) {
+			return false
+		}
+	}
+	return equalMap(x.Labels, y.Labels) &&
+		equalMap(x.Annotations, y.Annotations) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *TagOnlyOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -865,6 +1684,46 @@ func (x *TagOnlyOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *TagOnlyOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Kind = Kind(r.varint())
+		case 18:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *TagOnlyOp) shallow() *TagOnlyOp {
+	if x == nil {
+		return nil
+	}
+	return &TagOnlyOp{
+		Kind:          x.Kind,
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *TagOnlyOp) clone() *TagOnlyOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *TagOnlyOp) equal(y *TagOnlyOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Kind == y.Kind &&
+		x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *LevelOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -893,6 +1752,46 @@ func (x *LevelOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *LevelOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Level = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *LevelOp) shallow() *LevelOp {
+	if x == nil {
+		return nil
+	}
+	return &LevelOp{
+		NodeId:        x.NodeId,
+		Level:         x.Level,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *LevelOp) clone() *LevelOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *LevelOp) equal(y *LevelOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Level == y.Level &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *InitOp) sizeWire() (n int) {
@@ -963,6 +1862,68 @@ func (x *InitOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *InitOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 26:
+			r.require(x.Settings == nil)
+			x.Settings = readInto(new(Settings), r.nested())
+		case 34:
+			r.require(x.Node == nil)
+			x.Node = readInto(new(AddNodeOp), r.nested())
+		case 3202:
+			r.require(x.Authority == nil)
+			x.Authority = readInto(new(Authority), r.nested())
+		case 642:
+			x.NetworkCidr = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *InitOp) shallow() *InitOp {
+	if x == nil {
+		return nil
+	}
+	return &InitOp{
+		ClusterId:     x.ClusterId,
+		Generation:    x.Generation,
+		Settings:      x.Settings,
+		Node:          x.Node,
+		NetworkCidr:   x.NetworkCidr,
+		Authority:     x.Authority,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *InitOp) clone() *InitOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Settings = x.Settings.clone()
+	x.Node = x.Node.clone()
+	x.Authority = x.Authority.clone()
+	return x
+}
+
+func (x *InitOp) equal(y *InitOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Generation == y.Generation &&
+		x.Settings.equal(y.Settings) &&
+		x.Node.equal(y.Node) &&
+		x.NetworkCidr == y.NetworkCidr &&
+		x.Authority.equal(y.Authority) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CreateVMOp) sizeWire() (n int) {
@@ -1043,6 +2004,74 @@ func (x *CreateVMOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CreateVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 24:
+			x.ValidateOnly = r.varint() != 0
+		case 1842:
+			x.NamePrefix = r.string()
+		case 2402:
+			r.require(x.TakeOver == nil)
+			x.TakeOver = readInto(new(TakeOver), r.nested())
+		case 3280:
+			x.Stopped = r.varint() != 0
+		case 3288:
+			x.AwaitClient = r.varint() != 0
+		case 5600:
+			x.BeforeUpload = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CreateVMOp) shallow() *CreateVMOp {
+	if x == nil {
+		return nil
+	}
+	return &CreateVMOp{
+		Name:          x.Name,
+		Spec:          x.Spec,
+		ValidateOnly:  x.ValidateOnly,
+		NamePrefix:    x.NamePrefix,
+		TakeOver:      x.TakeOver,
+		Stopped:       x.Stopped,
+		AwaitClient:   x.AwaitClient,
+		BeforeUpload:  x.BeforeUpload,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CreateVMOp) clone() *CreateVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.TakeOver = x.TakeOver.clone()
+	return x
+}
+
+func (x *CreateVMOp) equal(y *CreateVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Spec.equal(y.Spec) &&
+		x.ValidateOnly == y.ValidateOnly &&
+		x.NamePrefix == y.NamePrefix &&
+		x.TakeOver.equal(y.TakeOver) &&
+		x.Stopped == y.Stopped &&
+		x.AwaitClient == y.AwaitClient &&
+		x.BeforeUpload == y.BeforeUpload &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *UpdateVMOp) sizeWire() (n int) {
@@ -1135,6 +2164,94 @@ func (x *UpdateVMOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *UpdateVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 24:
+			x.ValidateOnly = r.varint() != 0
+		case 32:
+			x.Restart = r.varint() != 0
+		case 42:
+			x.Uid = r.string()
+		case 48:
+			x.SpecGeneration = uint32(r.varint())
+		case 1840:
+			x.Merge = r.varint() != 0
+		case 1850:
+			x.Fields = append(x.Fields, r.string())
+		case 5680:
+			x.ResolveImage = r.varint() != 0
+		case 5690:
+			x.DetachPaths = append(x.DetachPaths, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *UpdateVMOp) shallow() *UpdateVMOp {
+	if x == nil {
+		return nil
+	}
+	return &UpdateVMOp{
+		Name:           x.Name,
+		Spec:           x.Spec,
+		ValidateOnly:   x.ValidateOnly,
+		Restart:        x.Restart,
+		Uid:            x.Uid,
+		SpecGeneration: x.SpecGeneration,
+		Merge:          x.Merge,
+		Fields:         cloneList(x.Fields),
+		ResolveImage:   x.ResolveImage,
+		DetachPaths:    cloneList(x.DetachPaths),
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *UpdateVMOp) clone() *UpdateVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	return x
+}
+
+func (x *UpdateVMOp) equal(y *UpdateVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Fields) != len(y.Fields) {
+		return false
+	}
+	for i, v := range x.Fields {
+		if !(v == y.Fields[i]) {
+			return false
+		}
+	}
+	if len(x.DetachPaths) != len(y.DetachPaths) {
+		return false
+	}
+	for i, v := range x.DetachPaths {
+		if !(v == y.DetachPaths[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Spec.equal(y.Spec) &&
+		x.ValidateOnly == y.ValidateOnly &&
+		x.Restart == y.Restart &&
+		x.Uid == y.Uid &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.Merge == y.Merge &&
+		x.ResolveImage == y.ResolveImage &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RollbackVMOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1170,6 +2287,50 @@ func (x *RollbackVMOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *RollbackVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.SpecGeneration = uint32(r.varint())
+		case 24:
+			x.Restart = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RollbackVMOp) shallow() *RollbackVMOp {
+	if x == nil {
+		return nil
+	}
+	return &RollbackVMOp{
+		Name:           x.Name,
+		SpecGeneration: x.SpecGeneration,
+		Restart:        x.Restart,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *RollbackVMOp) clone() *RollbackVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RollbackVMOp) equal(y *RollbackVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.Restart == y.Restart &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *BuildVMOp) sizeWire() (n int) {
@@ -1216,6 +2377,55 @@ func (x *BuildVMOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *BuildVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Refresh = r.varint() != 0
+		case 24:
+			x.Prebuild = new(uint32(r.varint()))
+		case 32:
+			x.Restart = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *BuildVMOp) shallow() *BuildVMOp {
+	if x == nil {
+		return nil
+	}
+	return &BuildVMOp{
+		Name:          x.Name,
+		Refresh:       x.Refresh,
+		Prebuild:      x.Prebuild,
+		Restart:       x.Restart,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *BuildVMOp) clone() *BuildVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Prebuild = cloneOptional(x.Prebuild)
+	return x
+}
+
+func (x *BuildVMOp) equal(y *BuildVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Refresh == y.Refresh &&
+		equalOptional(x.Prebuild, y.Prebuild) &&
+		x.Restart == y.Restart &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SetPinsOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1241,6 +2451,44 @@ func (x *SetPinsOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SetPinsOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Pins == nil)
+			x.Pins = readInto(new(Pins), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetPinsOp) shallow() *SetPinsOp {
+	if x == nil {
+		return nil
+	}
+	return &SetPinsOp{
+		Pins:          x.Pins,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetPinsOp) clone() *SetPinsOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Pins = x.Pins.clone()
+	return x
+}
+
+func (x *SetPinsOp) equal(y *SetPinsOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Pins.equal(y.Pins) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *RestoreOp) sizeWire() (n int) {
@@ -1284,6 +2532,52 @@ func (x *RestoreOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *RestoreOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Node == nil)
+			x.Node = readInto(new(AddNodeOp), r.nested())
+		case 16:
+			x.HostsOff = r.varint() != 0
+		case 24:
+			x.NodeId = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RestoreOp) shallow() *RestoreOp {
+	if x == nil {
+		return nil
+	}
+	return &RestoreOp{
+		Node:          x.Node,
+		HostsOff:      x.HostsOff,
+		NodeId:        x.NodeId,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RestoreOp) clone() *RestoreOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Node = x.Node.clone()
+	return x
+}
+
+func (x *RestoreOp) equal(y *RestoreOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Node.equal(y.Node) &&
+		x.HostsOff == y.HostsOff &&
+		x.NodeId == y.NodeId &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SettleOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1319,6 +2613,50 @@ func (x *SettleOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *SettleOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Term = uint64(r.varint())
+		case 16:
+			x.WaitedNs = int64(r.varint())
+		case 24:
+			x.Accounted = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SettleOp) shallow() *SettleOp {
+	if x == nil {
+		return nil
+	}
+	return &SettleOp{
+		Term:          x.Term,
+		WaitedNs:      x.WaitedNs,
+		Accounted:     x.Accounted,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SettleOp) clone() *SettleOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SettleOp) equal(y *SettleOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Term == y.Term &&
+		x.WaitedNs == y.WaitedNs &&
+		x.Accounted == y.Accounted &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FoundOp) sizeWire() (n int) {
@@ -1364,6 +2702,70 @@ func (x *FoundOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *FoundOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
+		case 26:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FoundOp) shallow() *FoundOp {
+	if x == nil {
+		return nil
+	}
+	return &FoundOp{
+		NodeId:        x.NodeId,
+		Found:         cloneList(x.Found),
+		Volumes:       cloneList(x.Volumes),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FoundOp) clone() *FoundOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Found {
+		x.Found[i] = v.clone()
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	return x
+}
+
+func (x *FoundOp) equal(y *FoundOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Found) != len(y.Found) {
+		return false
+	}
+	for i, v := range x.Found {
+		if !(v.equal(y.Found[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FoundVM) sizeWire() (n int) {
@@ -1428,6 +2830,71 @@ func (x *FoundVM) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *FoundVM) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 24:
+			x.Arriving = r.varint() != 0
+		case 32:
+			x.HandedOver = uint64(r.varint())
+		case 42:
+			x.Disks = append(x.Disks, r.string())
+		case 48:
+			x.NeverRun = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FoundVM) shallow() *FoundVM {
+	if x == nil {
+		return nil
+	}
+	return &FoundVM{
+		Uid:           x.Uid,
+		Incarnation:   x.Incarnation,
+		Arriving:      x.Arriving,
+		HandedOver:    x.HandedOver,
+		Disks:         cloneList(x.Disks),
+		NeverRun:      x.NeverRun,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FoundVM) clone() *FoundVM {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	return x
+}
+
+func (x *FoundVM) equal(y *FoundVM) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v == y.Disks[i]) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.Arriving == y.Arriving &&
+		x.HandedOver == y.HandedOver &&
+		x.NeverRun == y.NeverRun &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ReadmitOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1469,6 +2936,52 @@ func (x *ReadmitOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ReadmitOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 26:
+			r.require(x.Node == nil)
+			x.Node = readInto(new(AddNodeOp), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ReadmitOp) shallow() *ReadmitOp {
+	if x == nil {
+		return nil
+	}
+	return &ReadmitOp{
+		NodeId:        x.NodeId,
+		Generation:    x.Generation,
+		Node:          x.Node,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ReadmitOp) clone() *ReadmitOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Node = x.Node.clone()
+	return x
+}
+
+func (x *ReadmitOp) equal(y *ReadmitOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Generation == y.Generation &&
+		x.Node.equal(y.Node) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SetSettingsOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1494,6 +3007,44 @@ func (x *SetSettingsOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SetSettingsOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Settings == nil)
+			x.Settings = readInto(new(Settings), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetSettingsOp) shallow() *SetSettingsOp {
+	if x == nil {
+		return nil
+	}
+	return &SetSettingsOp{
+		Settings:      x.Settings,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetSettingsOp) clone() *SetSettingsOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Settings = x.Settings.clone()
+	return x
+}
+
+func (x *SetSettingsOp) equal(y *SetSettingsOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Settings.equal(y.Settings) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DeleteVMOp) sizeWire() (n int) {
@@ -1545,6 +3096,59 @@ func (x *DeleteVMOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 960:
+			x.Volumes = r.varint() != 0
+		case 3280:
+			x.StopGraceMs = new(uint32(r.varint()))
+		case 5760:
+			x.KeepDisks = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteVMOp) shallow() *DeleteVMOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteVMOp{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		Volumes:       x.Volumes,
+		StopGraceMs:   x.StopGraceMs,
+		KeepDisks:     x.KeepDisks,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteVMOp) clone() *DeleteVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	return x
+}
+
+func (x *DeleteVMOp) equal(y *DeleteVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Volumes == y.Volumes &&
+		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		x.KeepDisks == y.KeepDisks &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *PowerOp) sizeWire() (n int) {
@@ -1605,6 +3209,70 @@ func (x *PowerOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *PowerOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Run = r.varint() != 0
+		case 24:
+			x.Restart = r.varint() != 0
+		case 1602:
+			x.NewDisks = append(x.NewDisks, r.string())
+		case 3280:
+			x.StopGraceMs = new(uint32(r.varint()))
+		case 3288:
+			x.AwaitClient = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PowerOp) shallow() *PowerOp {
+	if x == nil {
+		return nil
+	}
+	return &PowerOp{
+		Name:          x.Name,
+		Run:           x.Run,
+		Restart:       x.Restart,
+		NewDisks:      cloneList(x.NewDisks),
+		StopGraceMs:   x.StopGraceMs,
+		AwaitClient:   x.AwaitClient,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PowerOp) clone() *PowerOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	return x
+}
+
+func (x *PowerOp) equal(y *PowerOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.NewDisks) != len(y.NewDisks) {
+		return false
+	}
+	for i, v := range x.NewDisks {
+		if !(v == y.NewDisks[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Run == y.Run &&
+		x.Restart == y.Restart &&
+		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		x.AwaitClient == y.AwaitClient &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PauseOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1633,6 +3301,46 @@ func (x *PauseOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *PauseOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Paused = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PauseOp) shallow() *PauseOp {
+	if x == nil {
+		return nil
+	}
+	return &PauseOp{
+		Name:          x.Name,
+		Paused:        x.Paused,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PauseOp) clone() *PauseOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *PauseOp) equal(y *PauseOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Paused == y.Paused &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *MigrateVMOp) sizeWire() (n int) {
@@ -1686,6 +3394,58 @@ func (x *MigrateVMOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *MigrateVMOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.To = r.string()
+		case 24:
+			x.Offline = r.varint() != 0
+		case 32:
+			x.TimeoutMs = uint32(r.varint())
+		case 40:
+			x.ValidateOnly = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MigrateVMOp) shallow() *MigrateVMOp {
+	if x == nil {
+		return nil
+	}
+	return &MigrateVMOp{
+		Name:          x.Name,
+		To:            x.To,
+		Offline:       x.Offline,
+		TimeoutMs:     x.TimeoutMs,
+		ValidateOnly:  x.ValidateOnly,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *MigrateVMOp) clone() *MigrateVMOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *MigrateVMOp) equal(y *MigrateVMOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.To == y.To &&
+		x.Offline == y.Offline &&
+		x.TimeoutMs == y.TimeoutMs &&
+		x.ValidateOnly == y.ValidateOnly &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CancelMigrationOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1721,6 +3481,50 @@ func (x *CancelMigrationOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CancelMigrationOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Id = uint64(r.varint())
+		case 24:
+			x.Expired = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CancelMigrationOp) shallow() *CancelMigrationOp {
+	if x == nil {
+		return nil
+	}
+	return &CancelMigrationOp{
+		Name:          x.Name,
+		Id:            x.Id,
+		Expired:       x.Expired,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CancelMigrationOp) clone() *CancelMigrationOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CancelMigrationOp) equal(y *CancelMigrationOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Id == y.Id &&
+		x.Expired == y.Expired &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SwitchOp) sizeWire() (n int) {
@@ -1774,6 +3578,58 @@ func (x *SwitchOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SwitchOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Id = uint64(r.varint())
+		case 24:
+			x.Term = uint64(r.varint())
+		case 32:
+			x.SourceEpoch = uint64(r.varint())
+		case 40:
+			x.TargetEpoch = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SwitchOp) shallow() *SwitchOp {
+	if x == nil {
+		return nil
+	}
+	return &SwitchOp{
+		Name:          x.Name,
+		Id:            x.Id,
+		Term:          x.Term,
+		SourceEpoch:   x.SourceEpoch,
+		TargetEpoch:   x.TargetEpoch,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SwitchOp) clone() *SwitchOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SwitchOp) equal(y *SwitchOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Id == y.Id &&
+		x.Term == y.Term &&
+		x.SourceEpoch == y.SourceEpoch &&
+		x.TargetEpoch == y.TargetEpoch &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CreateNetworkOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1808,6 +3664,48 @@ func (x *CreateNetworkOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CreateNetworkOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(NetworkSpec), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CreateNetworkOp) shallow() *CreateNetworkOp {
+	if x == nil {
+		return nil
+	}
+	return &CreateNetworkOp{
+		Name:          x.Name,
+		Spec:          x.Spec,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CreateNetworkOp) clone() *CreateNetworkOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	return x
+}
+
+func (x *CreateNetworkOp) equal(y *CreateNetworkOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Spec.equal(y.Spec) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteNetworkOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1829,6 +3727,42 @@ func (x *DeleteNetworkOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteNetworkOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteNetworkOp) shallow() *DeleteNetworkOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteNetworkOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteNetworkOp) clone() *DeleteNetworkOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteNetworkOp) equal(y *DeleteNetworkOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AllowHostPortsOp) sizeWire() (n int) {
@@ -1872,6 +3806,60 @@ func (x *AllowHostPortsOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AllowHostPortsOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Ports = append(x.Ports, readInto(new(PortRange), r.nested()))
+		case 24:
+			x.Remove = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AllowHostPortsOp) shallow() *AllowHostPortsOp {
+	if x == nil {
+		return nil
+	}
+	return &AllowHostPortsOp{
+		Name:          x.Name,
+		Ports:         cloneList(x.Ports),
+		Remove:        x.Remove,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AllowHostPortsOp) clone() *AllowHostPortsOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Ports {
+		x.Ports[i] = v.clone()
+	}
+	return x
+}
+
+func (x *AllowHostPortsOp) equal(y *AllowHostPortsOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.equal(y.Ports[i])) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Remove == y.Remove &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *AddFloatingAddressOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1895,6 +3883,42 @@ func (x *AddFloatingAddressOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AddFloatingAddressOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddFloatingAddressOp) shallow() *AddFloatingAddressOp {
+	if x == nil {
+		return nil
+	}
+	return &AddFloatingAddressOp{
+		Address:       x.Address,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddFloatingAddressOp) clone() *AddFloatingAddressOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AddFloatingAddressOp) equal(y *AddFloatingAddressOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteFloatingAddressOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1916,6 +3940,42 @@ func (x *DeleteFloatingAddressOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteFloatingAddressOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteFloatingAddressOp) shallow() *DeleteFloatingAddressOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteFloatingAddressOp{
+		Address:       x.Address,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteFloatingAddressOp) clone() *DeleteFloatingAddressOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteFloatingAddressOp) equal(y *DeleteFloatingAddressOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CreateVolumeOp) sizeWire() (n int) {
@@ -1977,6 +4037,62 @@ func (x *CreateVolumeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CreateVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VolumeSpec), r.nested())
+		case 26:
+			x.Host = r.string()
+		case 32:
+			x.Written = r.varint() != 0
+		case 42:
+			r.require(x.Beside == nil)
+			x.Beside = readInto(new(VMSpec), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CreateVolumeOp) shallow() *CreateVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &CreateVolumeOp{
+		Name:          x.Name,
+		Spec:          x.Spec,
+		Host:          x.Host,
+		Written:       x.Written,
+		Beside:        x.Beside,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CreateVolumeOp) clone() *CreateVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.Beside = x.Beside.clone()
+	return x
+}
+
+func (x *CreateVolumeOp) equal(y *CreateVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Spec.equal(y.Spec) &&
+		x.Host == y.Host &&
+		x.Written == y.Written &&
+		x.Beside.equal(y.Beside) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *GrowVolumeOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2005,6 +4121,46 @@ func (x *GrowVolumeOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *GrowVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.SizeMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *GrowVolumeOp) shallow() *GrowVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &GrowVolumeOp{
+		Name:          x.Name,
+		SizeMib:       x.SizeMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *GrowVolumeOp) clone() *GrowVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *GrowVolumeOp) equal(y *GrowVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.SizeMib == y.SizeMib &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetCopiesOp) sizeWire() (n int) {
@@ -2037,6 +4193,46 @@ func (x *SetCopiesOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetCopiesOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Copies = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetCopiesOp) shallow() *SetCopiesOp {
+	if x == nil {
+		return nil
+	}
+	return &SetCopiesOp{
+		Name:          x.Name,
+		Copies:        x.Copies,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetCopiesOp) clone() *SetCopiesOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SetCopiesOp) equal(y *SetCopiesOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Copies == y.Copies &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RecoverVolumeOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2067,6 +4263,46 @@ func (x *RecoverVolumeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *RecoverVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.From = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RecoverVolumeOp) shallow() *RecoverVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &RecoverVolumeOp{
+		Name:          x.Name,
+		From:          x.From,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RecoverVolumeOp) clone() *RecoverVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RecoverVolumeOp) equal(y *RecoverVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.From == y.From &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RepairCopiesOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2088,6 +4324,49 @@ func (x *RepairCopiesOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *RepairCopiesOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Volumes = append(x.Volumes, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RepairCopiesOp) shallow() *RepairCopiesOp {
+	if x == nil {
+		return nil
+	}
+	return &RepairCopiesOp{
+		Volumes:       cloneList(x.Volumes),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RepairCopiesOp) clone() *RepairCopiesOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RepairCopiesOp) equal(y *RepairCopiesOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v == y.Volumes[i]) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DeleteVolumeOp) sizeWire() (n int) {
@@ -2120,6 +4399,46 @@ func (x *DeleteVolumeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DeleteVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteVolumeOp) shallow() *DeleteVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteVolumeOp{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteVolumeOp) clone() *DeleteVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteVolumeOp) equal(y *DeleteVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CreateSnapshotOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2148,6 +4467,46 @@ func (x *CreateSnapshotOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CreateSnapshotOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Vm = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CreateSnapshotOp) shallow() *CreateSnapshotOp {
+	if x == nil {
+		return nil
+	}
+	return &CreateSnapshotOp{
+		Name:          x.Name,
+		Vm:            x.Vm,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CreateSnapshotOp) clone() *CreateSnapshotOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CreateSnapshotOp) equal(y *CreateSnapshotOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Vm == y.Vm &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DeleteSnapshotOp) sizeWire() (n int) {
@@ -2180,6 +4539,46 @@ func (x *DeleteSnapshotOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DeleteSnapshotOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteSnapshotOp) shallow() *DeleteSnapshotOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteSnapshotOp{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteSnapshotOp) clone() *DeleteSnapshotOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteSnapshotOp) equal(y *DeleteSnapshotOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RestoreSnapshotOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2201,6 +4600,42 @@ func (x *RestoreSnapshotOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *RestoreSnapshotOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RestoreSnapshotOp) shallow() *RestoreSnapshotOp {
+	if x == nil {
+		return nil
+	}
+	return &RestoreSnapshotOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RestoreSnapshotOp) clone() *RestoreSnapshotOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RestoreSnapshotOp) equal(y *RestoreSnapshotOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CloneSnapshotOp) sizeWire() (n int) {
@@ -2238,6 +4673,50 @@ func (x *CloneSnapshotOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CloneSnapshotOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Vm = r.string()
+		case 24:
+			x.Memory = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CloneSnapshotOp) shallow() *CloneSnapshotOp {
+	if x == nil {
+		return nil
+	}
+	return &CloneSnapshotOp{
+		Name:          x.Name,
+		Vm:            x.Vm,
+		Memory:        x.Memory,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CloneSnapshotOp) clone() *CloneSnapshotOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CloneSnapshotOp) equal(y *CloneSnapshotOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Vm == y.Vm &&
+		x.Memory == y.Memory &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AddSnapshotOp) sizeWire() (n int) {
@@ -2302,6 +4781,64 @@ func (x *AddSnapshotOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AddSnapshotOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Host = r.string()
+		case 26:
+			x.Vm = r.string()
+		case 34:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 40:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 50:
+			x.Version = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddSnapshotOp) shallow() *AddSnapshotOp {
+	if x == nil {
+		return nil
+	}
+	return &AddSnapshotOp{
+		Name:          x.Name,
+		Host:          x.Host,
+		Vm:            x.Vm,
+		Spec:          x.Spec,
+		Hypervisor:    x.Hypervisor,
+		Version:       x.Version,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddSnapshotOp) clone() *AddSnapshotOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	return x
+}
+
+func (x *AddSnapshotOp) equal(y *AddSnapshotOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Host == y.Host &&
+		x.Vm == y.Vm &&
+		x.Spec.equal(y.Spec) &&
+		x.Hypervisor == y.Hypervisor &&
+		x.Version == y.Version &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SnapshotAddedOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2343,6 +4880,52 @@ func (x *SnapshotAddedOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SnapshotAddedOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 26:
+			r.require(x.Image == nil)
+			x.Image = readInto(new(SnapshotImage), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SnapshotAddedOp) shallow() *SnapshotAddedOp {
+	if x == nil {
+		return nil
+	}
+	return &SnapshotAddedOp{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		Image:         x.Image,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SnapshotAddedOp) clone() *SnapshotAddedOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Image = x.Image.clone()
+	return x
+}
+
+func (x *SnapshotAddedOp) equal(y *SnapshotAddedOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Image.equal(y.Image) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CordonOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2371,6 +4954,46 @@ func (x *CordonOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CordonOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Cordoned = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CordonOp) shallow() *CordonOp {
+	if x == nil {
+		return nil
+	}
+	return &CordonOp{
+		Name:          x.Name,
+		Cordoned:      x.Cordoned,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CordonOp) clone() *CordonOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CordonOp) equal(y *CordonOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Cordoned == y.Cordoned &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DrainOp) sizeWire() (n int) {
@@ -2410,6 +5033,50 @@ func (x *DrainOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DrainOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Parallel = uint32(r.varint())
+		case 24:
+			x.StopLocal = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DrainOp) shallow() *DrainOp {
+	if x == nil {
+		return nil
+	}
+	return &DrainOp{
+		Name:          x.Name,
+		Parallel:      x.Parallel,
+		StopLocal:     x.StopLocal,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DrainOp) clone() *DrainOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DrainOp) equal(y *DrainOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Parallel == y.Parallel &&
+		x.StopLocal == y.StopLocal &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RestoreNodeOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2431,6 +5098,42 @@ func (x *RestoreNodeOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *RestoreNodeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RestoreNodeOp) shallow() *RestoreNodeOp {
+	if x == nil {
+		return nil
+	}
+	return &RestoreNodeOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RestoreNodeOp) clone() *RestoreNodeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RestoreNodeOp) equal(y *RestoreNodeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AddNodeOp) sizeWire() (n int) {
@@ -2505,6 +5208,77 @@ func (x *AddNodeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AddNodeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Address = r.string()
+		case 24:
+			x.Server = r.varint() != 0
+		case 32:
+			x.Host = r.varint() != 0
+		case 40:
+			x.Level = uint32(r.varint())
+		case 48:
+			x.AnyName = r.varint() != 0
+		case 3202:
+			x.Key = r.string()
+		case 642:
+			x.Routes = append(x.Routes, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddNodeOp) shallow() *AddNodeOp {
+	if x == nil {
+		return nil
+	}
+	return &AddNodeOp{
+		Name:          x.Name,
+		Address:       x.Address,
+		Server:        x.Server,
+		Host:          x.Host,
+		Level:         x.Level,
+		AnyName:       x.AnyName,
+		Routes:        cloneList(x.Routes),
+		Key:           x.Key,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddNodeOp) clone() *AddNodeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AddNodeOp) equal(y *AddNodeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Routes) != len(y.Routes) {
+		return false
+	}
+	for i, v := range x.Routes {
+		if !(v == y.Routes[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Address == y.Address &&
+		x.Server == y.Server &&
+		x.Host == y.Host &&
+		x.Level == y.Level &&
+		x.AnyName == y.AnyName &&
+		x.Key == y.Key &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RemoveNodeOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2556,6 +5330,58 @@ func (x *RemoveNodeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *RemoveNodeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Lost = r.varint() != 0
+		case 24:
+			x.Off = r.varint() != 0
+		case 32:
+			x.NodeId = uint64(r.varint())
+		case 40:
+			x.Evict = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RemoveNodeOp) shallow() *RemoveNodeOp {
+	if x == nil {
+		return nil
+	}
+	return &RemoveNodeOp{
+		Name:          x.Name,
+		Lost:          x.Lost,
+		Off:           x.Off,
+		NodeId:        x.NodeId,
+		Evict:         x.Evict,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RemoveNodeOp) clone() *RemoveNodeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RemoveNodeOp) equal(y *RemoveNodeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Lost == y.Lost &&
+		x.Off == y.Off &&
+		x.NodeId == y.NodeId &&
+		x.Evict == y.Evict &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SetVoteOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2586,6 +5412,46 @@ func (x *SetVoteOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetVoteOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Vote = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetVoteOp) shallow() *SetVoteOp {
+	if x == nil {
+		return nil
+	}
+	return &SetVoteOp{
+		Name:          x.Name,
+		Vote:          x.Vote,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetVoteOp) clone() *SetVoteOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SetVoteOp) equal(y *SetVoteOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Vote == y.Vote &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *AbsenceOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2614,6 +5480,46 @@ func (x *AbsenceOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *AbsenceOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Absent = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AbsenceOp) shallow() *AbsenceOp {
+	if x == nil {
+		return nil
+	}
+	return &AbsenceOp{
+		NodeId:        x.NodeId,
+		Absent:        x.Absent,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AbsenceOp) clone() *AbsenceOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AbsenceOp) equal(y *AbsenceOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Absent == y.Absent &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ConfirmOldOffOp) sizeWire() (n int) {
@@ -2647,6 +5553,51 @@ func (x *ConfirmOldOffOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ConfirmOldOffOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			for r := r.nested(); len(r.b) > 0; {
+				x.NodeIds = append(x.NodeIds, uint64(r.varint()))
+			}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ConfirmOldOffOp) shallow() *ConfirmOldOffOp {
+	if x == nil {
+		return nil
+	}
+	return &ConfirmOldOffOp{
+		NodeIds:       cloneList(x.NodeIds),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ConfirmOldOffOp) clone() *ConfirmOldOffOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *ConfirmOldOffOp) equal(y *ConfirmOldOffOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.NodeIds) != len(y.NodeIds) {
+		return false
+	}
+	for i, v := range x.NodeIds {
+		if !(v == y.NodeIds[i]) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ConfirmOffOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2675,6 +5626,46 @@ func (x *ConfirmOffOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ConfirmOffOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 16:
+			x.Epoch = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ConfirmOffOp) shallow() *ConfirmOffOp {
+	if x == nil {
+		return nil
+	}
+	return &ConfirmOffOp{
+		Name:          x.Name,
+		Epoch:         x.Epoch,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ConfirmOffOp) clone() *ConfirmOffOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *ConfirmOffOp) equal(y *ConfirmOffOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Epoch == y.Epoch &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HostBootOp) sizeWire() (n int) {
@@ -2723,6 +5714,56 @@ func (x *HostBootOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *HostBootOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.BootId = r.string()
+		case 24:
+			x.Epoch = uint64(r.varint())
+		case 34:
+			r.require(x.Facts == nil)
+			x.Facts = readInto(new(HostFacts), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostBootOp) shallow() *HostBootOp {
+	if x == nil {
+		return nil
+	}
+	return &HostBootOp{
+		NodeId:        x.NodeId,
+		BootId:        x.BootId,
+		Epoch:         x.Epoch,
+		Facts:         x.Facts,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostBootOp) clone() *HostBootOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Facts = x.Facts.clone()
+	return x
+}
+
+func (x *HostBootOp) equal(y *HostBootOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		x.Facts.equal(y.Facts) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HostReportOp) sizeWire() (n int) {
@@ -2842,6 +5883,117 @@ func (x *HostReportOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *HostReportOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.BootId = r.string()
+		case 24:
+			x.Epoch = uint64(r.varint())
+		case 34:
+			x.Observations = append(x.Observations, readInto(new(Observation), r.nested()))
+		case 42:
+			r.require(x.Facts == nil)
+			x.Facts = readInto(new(HostFacts), r.nested())
+		case 50:
+			x.Prepared = append(x.Prepared, readInto(new(Prepared), r.nested()))
+		case 962:
+			r.require(x.Volumes == nil)
+			x.Volumes = readInto(new(VolumeNews), r.nested())
+		case 1120:
+			x.SnapshotsKept = uint64(r.varint())
+		case 1130:
+			x.SnapshotsMissing = append(x.SnapshotsMissing, r.string())
+		case 3442:
+			r.require(x.Shutdown == nil)
+			x.Shutdown = readInto(new(Shutdown), r.nested())
+		case 642:
+			r.require(x.Network == nil)
+			x.Network = readInto(new(HostNetwork), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostReportOp) shallow() *HostReportOp {
+	if x == nil {
+		return nil
+	}
+	return &HostReportOp{
+		NodeId:           x.NodeId,
+		BootId:           x.BootId,
+		Epoch:            x.Epoch,
+		Observations:     cloneList(x.Observations),
+		Facts:            x.Facts,
+		Prepared:         cloneList(x.Prepared),
+		Network:          x.Network,
+		Volumes:          x.Volumes,
+		SnapshotsKept:    x.SnapshotsKept,
+		SnapshotsMissing: cloneList(x.SnapshotsMissing),
+		Shutdown:         x.Shutdown,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostReportOp) clone() *HostReportOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Observations {
+		x.Observations[i] = v.clone()
+	}
+	x.Facts = x.Facts.clone()
+	for i, v := range x.Prepared {
+		x.Prepared[i] = v.clone()
+	}
+	x.Network = x.Network.clone()
+	x.Volumes = x.Volumes.clone()
+	x.Shutdown = x.Shutdown.clone()
+	return x
+}
+
+func (x *HostReportOp) equal(y *HostReportOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Observations) != len(y.Observations) {
+		return false
+	}
+	for i, v := range x.Observations {
+		if !(v.equal(y.Observations[i])) {
+			return false
+		}
+	}
+	if len(x.Prepared) != len(y.Prepared) {
+		return false
+	}
+	for i, v := range x.Prepared {
+		if !(v.equal(y.Prepared[i])) {
+			return false
+		}
+	}
+	if len(x.SnapshotsMissing) != len(y.SnapshotsMissing) {
+		return false
+	}
+	for i, v := range x.SnapshotsMissing {
+		if !(v == y.SnapshotsMissing[i]) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		x.Facts.equal(y.Facts) &&
+		x.Network.equal(y.Network) &&
+		x.Volumes.equal(y.Volumes) &&
+		x.SnapshotsKept == y.SnapshotsKept &&
+		x.Shutdown.equal(y.Shutdown) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Prepared) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2870,6 +6022,46 @@ func (x *Prepared) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Prepared) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.StorePath = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Prepared) shallow() *Prepared {
+	if x == nil {
+		return nil
+	}
+	return &Prepared{
+		Uid:           x.Uid,
+		StorePath:     x.StorePath,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Prepared) clone() *Prepared {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Prepared) equal(y *Prepared) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.StorePath == y.StorePath &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Observation) sizeWire() (n int) {
@@ -3143,6 +6335,204 @@ func (x *Observation) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Observation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 24:
+			x.Attempt = uint32(r.varint())
+		case 32:
+			x.Sequence = uint64(r.varint())
+		case 40:
+			x.Phase = Phase(r.varint())
+		case 50:
+			x.Reason = r.string()
+		case 58:
+			x.Message = r.string()
+		case 64:
+			x.ExitCode = int32(r.varint())
+		case 72:
+			x.Failures = uint32(r.varint())
+		case 80:
+			x.Lease = LeaseClass(r.varint())
+		case 88:
+			x.Removed = r.varint() != 0
+		case 96:
+			x.AssignmentRevision = uint64(r.varint())
+		case 104:
+			x.SpecGeneration = uint32(r.varint())
+		case 112:
+			x.BuiltGeneration = uint32(r.varint())
+		case 122:
+			x.BuildMessage = r.string()
+		case 130:
+			r.require(x.Runner == nil)
+			x.Runner = readInto(new(Runner), r.nested())
+		case 136:
+			x.LeaseMs = uint32(r.varint())
+		case 480:
+			x.Health = HealthState(r.varint())
+		case 490:
+			x.HealthMessage = r.string()
+		case 498:
+			r.require(x.Boot == nil)
+			x.Boot = readInto(new(BootReport), r.nested())
+		case 1122:
+			x.Snapshots = append(x.Snapshots, readInto(new(SnapshotResult), r.nested()))
+		case 1128:
+			x.Restored = uint64(r.varint())
+		case 1280:
+			x.BootedMemoryMib = uint64(r.varint())
+		case 1288:
+			x.MemoryMib = uint64(r.varint())
+		case 1298:
+			x.MemoryMessage = r.string()
+		case 1440:
+			x.FromTemplate = r.varint() != 0
+		case 562:
+			r.require(x.LastFailure == nil)
+			x.LastFailure = readInto(new(Failure), r.nested())
+		case 802:
+			r.require(x.Migration == nil)
+			x.Migration = readInto(new(MigrationReport), r.nested())
+		case 1602:
+			x.Disks = append(x.Disks, r.string())
+		case 1610:
+			x.MissingDisks = append(x.MissingDisks, r.string())
+		case 1920:
+			x.NeverRun = r.varint() != 0
+		case 1960:
+			x.Finished = r.varint() != 0
+		case 5680:
+			x.Replica = ReplicaState(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Observation) shallow() *Observation {
+	if x == nil {
+		return nil
+	}
+	return &Observation{
+		Uid:                x.Uid,
+		Incarnation:        x.Incarnation,
+		Attempt:            x.Attempt,
+		Sequence:           x.Sequence,
+		Phase:              x.Phase,
+		Reason:             x.Reason,
+		Message:            x.Message,
+		ExitCode:           x.ExitCode,
+		Failures:           x.Failures,
+		Lease:              x.Lease,
+		Removed:            x.Removed,
+		AssignmentRevision: x.AssignmentRevision,
+		SpecGeneration:     x.SpecGeneration,
+		BuiltGeneration:    x.BuiltGeneration,
+		BuildMessage:       x.BuildMessage,
+		Runner:             x.Runner,
+		LeaseMs:            x.LeaseMs,
+		Health:             x.Health,
+		HealthMessage:      x.HealthMessage,
+		Boot:               x.Boot,
+		LastFailure:        x.LastFailure,
+		Migration:          x.Migration,
+		Snapshots:          cloneList(x.Snapshots),
+		Restored:           x.Restored,
+		BootedMemoryMib:    x.BootedMemoryMib,
+		MemoryMib:          x.MemoryMib,
+		MemoryMessage:      x.MemoryMessage,
+		FromTemplate:       x.FromTemplate,
+		Disks:              cloneList(x.Disks),
+		MissingDisks:       cloneList(x.MissingDisks),
+		NeverRun:           x.NeverRun,
+		Finished:           x.Finished,
+		Replica:            x.Replica,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *Observation) clone() *Observation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	x.Runner = x.Runner.clone()
+	x.Boot = x.Boot.clone()
+	x.LastFailure = x.LastFailure.clone()
+	x.Migration = x.Migration.clone()
+	for i, v := range x.Snapshots {
+		x.Snapshots[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Observation) equal(y *Observation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Snapshots) != len(y.Snapshots) {
+		return false
+	}
+	for i, v := range x.Snapshots {
+		if !(v.equal(y.Snapshots[i])) {
+			return false
+		}
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v == y.Disks[i]) {
+			return false
+		}
+	}
+	if len(x.MissingDisks) != len(y.MissingDisks) {
+		return false
+	}
+	for i, v := range x.MissingDisks {
+		if !(v == y.MissingDisks[i]) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.Attempt == y.Attempt &&
+		x.Sequence == y.Sequence &&
+		x.Phase == y.Phase &&
+		x.Reason == y.Reason &&
+		x.Message == y.Message &&
+		x.ExitCode == y.ExitCode &&
+		x.Failures == y.Failures &&
+		x.Lease == y.Lease &&
+		x.Removed == y.Removed &&
+		x.AssignmentRevision == y.AssignmentRevision &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.BuiltGeneration == y.BuiltGeneration &&
+		x.BuildMessage == y.BuildMessage &&
+		x.Runner.equal(y.Runner) &&
+		x.LeaseMs == y.LeaseMs &&
+		x.Health == y.Health &&
+		x.HealthMessage == y.HealthMessage &&
+		x.Boot.equal(y.Boot) &&
+		x.LastFailure.equal(y.LastFailure) &&
+		x.Migration.equal(y.Migration) &&
+		x.Restored == y.Restored &&
+		x.BootedMemoryMib == y.BootedMemoryMib &&
+		x.MemoryMib == y.MemoryMib &&
+		x.MemoryMessage == y.MemoryMessage &&
+		x.FromTemplate == y.FromTemplate &&
+		x.NeverRun == y.NeverRun &&
+		x.Finished == y.Finished &&
+		x.Replica == y.Replica &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *MigrationReport) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3189,6 +6579,56 @@ func (x *MigrationReport) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *MigrationReport) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 16:
+			x.Step = MigrationStep(r.varint())
+		case 26:
+			x.Message = r.string()
+		case 34:
+			r.require(x.Progress == nil)
+			x.Progress = readInto(new(MigrationProgress), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MigrationReport) shallow() *MigrationReport {
+	if x == nil {
+		return nil
+	}
+	return &MigrationReport{
+		Id:            x.Id,
+		Step:          x.Step,
+		Message:       x.Message,
+		Progress:      x.Progress,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *MigrationReport) clone() *MigrationReport {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Progress = x.Progress.clone()
+	return x
+}
+
+func (x *MigrationReport) equal(y *MigrationReport) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.Step == y.Step &&
+		x.Message == y.Message &&
+		x.Progress.equal(y.Progress) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SuspectOp) sizeWire() (n int) {
@@ -3249,6 +6689,62 @@ func (x *SuspectOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SuspectOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Epoch = uint64(r.varint())
+		case 24:
+			x.Suspect = r.varint() != 0
+		case 32:
+			x.Lapsed = r.varint() != 0
+		case 40:
+			x.OutageNs = int64(r.varint())
+		case 48:
+			x.UnknownOutage = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SuspectOp) shallow() *SuspectOp {
+	if x == nil {
+		return nil
+	}
+	return &SuspectOp{
+		NodeId:        x.NodeId,
+		Epoch:         x.Epoch,
+		Suspect:       x.Suspect,
+		Lapsed:        x.Lapsed,
+		OutageNs:      x.OutageNs,
+		UnknownOutage: x.UnknownOutage,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SuspectOp) clone() *SuspectOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SuspectOp) equal(y *SuspectOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Epoch == y.Epoch &&
+		x.Suspect == y.Suspect &&
+		x.Lapsed == y.Lapsed &&
+		x.OutageNs == y.OutageNs &&
+		x.UnknownOutage == y.UnknownOutage &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CloneOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3284,6 +6780,50 @@ func (x *CloneOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *CloneOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.BootId = r.string()
+		case 24:
+			x.Epoch = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CloneOp) shallow() *CloneOp {
+	if x == nil {
+		return nil
+	}
+	return &CloneOp{
+		NodeId:        x.NodeId,
+		BootId:        x.BootId,
+		Epoch:         x.Epoch,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CloneOp) clone() *CloneOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CloneOp) equal(y *CloneOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FenceOp) sizeWire() (n int) {
@@ -3344,6 +6884,62 @@ func (x *FenceOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *FenceOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Epoch = uint64(r.varint())
+		case 24:
+			x.Term = uint64(r.varint())
+		case 32:
+			x.Long = r.varint() != 0
+		case 40:
+			x.WaitedNs = int64(r.varint())
+		case 48:
+			x.Off = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FenceOp) shallow() *FenceOp {
+	if x == nil {
+		return nil
+	}
+	return &FenceOp{
+		NodeId:        x.NodeId,
+		Epoch:         x.Epoch,
+		Term:          x.Term,
+		Long:          x.Long,
+		WaitedNs:      x.WaitedNs,
+		Off:           x.Off,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FenceOp) clone() *FenceOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *FenceOp) equal(y *FenceOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Epoch == y.Epoch &&
+		x.Term == y.Term &&
+		x.Long == y.Long &&
+		x.WaitedNs == y.WaitedNs &&
+		x.Off == y.Off &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *AnnounceOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3395,6 +6991,58 @@ func (x *AnnounceOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AnnounceOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Digest = r.string()
+		case 16:
+			x.Size = uint64(r.varint())
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 32:
+			x.Gone = r.varint() != 0
+		case 1760:
+			x.DiskBytes = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AnnounceOp) shallow() *AnnounceOp {
+	if x == nil {
+		return nil
+	}
+	return &AnnounceOp{
+		Digest:        x.Digest,
+		Size:          x.Size,
+		NodeId:        x.NodeId,
+		Gone:          x.Gone,
+		DiskBytes:     x.DiskBytes,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AnnounceOp) clone() *AnnounceOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AnnounceOp) equal(y *AnnounceOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Digest == y.Digest &&
+		x.Size == y.Size &&
+		x.NodeId == y.NodeId &&
+		x.Gone == y.Gone &&
+		x.DiskBytes == y.DiskBytes &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *TagOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3423,6 +7071,46 @@ func (x *TagOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *TagOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Digest = r.string()
+		case 18:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *TagOp) shallow() *TagOp {
+	if x == nil {
+		return nil
+	}
+	return &TagOp{
+		Digest:        x.Digest,
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *TagOp) clone() *TagOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *TagOp) equal(y *TagOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Digest == y.Digest &&
+		x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *AddContainerOp) sizeWire() (n int) {
@@ -3459,6 +7147,48 @@ func (x *AddContainerOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AddContainerOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Digest = r.string()
+		case 18:
+			r.require(x.Container == nil)
+			x.Container = readInto(new(ContainerConfig), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AddContainerOp) shallow() *AddContainerOp {
+	if x == nil {
+		return nil
+	}
+	return &AddContainerOp{
+		Digest:        x.Digest,
+		Container:     x.Container,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AddContainerOp) clone() *AddContainerOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Container = x.Container.clone()
+	return x
+}
+
+func (x *AddContainerOp) equal(y *AddContainerOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Digest == y.Digest &&
+		x.Container.equal(y.Container) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteImageOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3480,6 +7210,42 @@ func (x *DeleteImageOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteImageOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteImageOp) shallow() *DeleteImageOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteImageOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteImageOp) clone() *DeleteImageOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteImageOp) equal(y *DeleteImageOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetKernelOp) sizeWire() (n int) {
@@ -3509,6 +7275,44 @@ func (x *SetKernelOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetKernelOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Kernel == nil)
+			x.Kernel = readInto(new(GuestKernel), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetKernelOp) shallow() *SetKernelOp {
+	if x == nil {
+		return nil
+	}
+	return &SetKernelOp{
+		Kernel:        x.Kernel,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetKernelOp) clone() *SetKernelOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Kernel = x.Kernel.clone()
+	return x
+}
+
+func (x *SetKernelOp) equal(y *SetKernelOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Kernel.equal(y.Kernel) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *CollectOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3525,6 +7329,38 @@ func (x *CollectOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *CollectOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CollectOp) shallow() *CollectOp {
+	if x == nil {
+		return nil
+	}
+	return &CollectOp{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CollectOp) clone() *CollectOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CollectOp) equal(y *CollectOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PlaceOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3539,6 +7375,38 @@ func (x *PlaceOp) writeWire(b []byte, i int) int {
 	}
 	i = putBytes(b, i, x.unknownFields)
 	return i
+}
+
+func (x *PlaceOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PlaceOp) shallow() *PlaceOp {
+	if x == nil {
+		return nil
+	}
+	return &PlaceOp{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PlaceOp) clone() *PlaceOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *PlaceOp) equal(y *PlaceOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Error) sizeWire() (n int) {
@@ -3597,6 +7465,69 @@ func (x *Error) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Error) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Code = ErrorCode(r.varint())
+		case 18:
+			x.Message = r.string()
+		case 26:
+			x.Advice = r.string()
+		case 34:
+			x.Field = r.string()
+		case 42:
+			x.Reason = r.string()
+		case 50:
+			x.Args = append(x.Args, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Error) shallow() *Error {
+	if x == nil {
+		return nil
+	}
+	return &Error{
+		Code:          x.Code,
+		Message:       x.Message,
+		Advice:        x.Advice,
+		Field:         x.Field,
+		Reason:        x.Reason,
+		Args:          cloneList(x.Args),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Error) clone() *Error {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Error) equal(y *Error) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Args) != len(y.Args) {
+		return false
+	}
+	for i, v := range x.Args {
+		if !(v == y.Args[i]) {
+			return false
+		}
+	}
+	return x.Code == y.Code &&
+		x.Message == y.Message &&
+		x.Advice == y.Advice &&
+		x.Field == y.Field &&
+		x.Reason == y.Reason &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Response) sizeWire() (n int) {
@@ -3754,6 +7685,174 @@ func (x *Response) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Response) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Error == nil)
+			x.Error = readInto(new(Error), r.nested())
+		case 18:
+			r.require(x.Result == nil)
+			x.Result = &Response_Vm{readInto(new(VM), r.nested())}
+		case 26:
+			r.require(x.Result == nil)
+			x.Result = &Response_Node{readInto(new(Node), r.nested())}
+		case 34:
+			r.require(x.Result == nil)
+			x.Result = &Response_Artifact{readInto(new(ArtifactRecord), r.nested())}
+		case 50:
+			r.require(x.Result == nil)
+			x.Result = &Response_Settings{readInto(new(Settings), r.nested())}
+		case 642:
+			r.require(x.Result == nil)
+			x.Result = &Response_Network{readInto(new(ClusterNetwork), r.nested())}
+		case 650:
+			r.require(x.Result == nil)
+			x.Result = &Response_FloatingAddress{readInto(new(FloatingAddress), r.nested())}
+		case 962:
+			r.require(x.Result == nil)
+			x.Result = &Response_Volume{readInto(new(ClusterVolume), r.nested())}
+		case 1122:
+			r.require(x.Result == nil)
+			x.Result = &Response_Snapshot{readInto(new(VMSnapshot), r.nested())}
+		case 3202:
+			r.require(x.Result == nil)
+			x.Result = &Response_Token{readInto(new(Token), r.nested())}
+		case 3210:
+			r.require(x.Result == nil)
+			x.Result = &Response_User{readInto(new(User), r.nested())}
+		case 1282:
+			r.require(x.Result == nil)
+			x.Result = &Response_Session{readInto(new(Session), r.nested())}
+		case 2002:
+			r.require(x.Result == nil)
+			x.Result = &Response_Kernel{readInto(new(GuestKernel), r.nested())}
+		case 5522:
+			r.require(x.Result == nil)
+			x.Result = &Response_Secret{readInto(new(Secret), r.nested())}
+		case 40:
+			x.Revision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Response) shallow() *Response {
+	if x == nil {
+		return nil
+	}
+	return &Response{
+		Error:         x.Error,
+		Revision:      x.Revision,
+		Result:        x.Result,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Response) clone() *Response {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Error = x.Error.clone()
+	switch o := x.Result.(type) {
+	case *Response_Vm:
+		x.Result = &Response_Vm{o.Vm.clone()}
+	case *Response_Node:
+		x.Result = &Response_Node{o.Node.clone()}
+	case *Response_Artifact:
+		x.Result = &Response_Artifact{o.Artifact.clone()}
+	case *Response_Settings:
+		x.Result = &Response_Settings{o.Settings.clone()}
+	case *Response_Network:
+		x.Result = &Response_Network{o.Network.clone()}
+	case *Response_FloatingAddress:
+		x.Result = &Response_FloatingAddress{o.FloatingAddress.clone()}
+	case *Response_Volume:
+		x.Result = &Response_Volume{o.Volume.clone()}
+	case *Response_Snapshot:
+		x.Result = &Response_Snapshot{o.Snapshot.clone()}
+	case *Response_Token:
+		x.Result = &Response_Token{o.Token.clone()}
+	case *Response_User:
+		x.Result = &Response_User{o.User.clone()}
+	case *Response_Session:
+		x.Result = &Response_Session{o.Session.clone()}
+	case *Response_Kernel:
+		x.Result = &Response_Kernel{o.Kernel.clone()}
+	case *Response_Secret:
+		x.Result = &Response_Secret{o.Secret.clone()}
+	}
+	return x
+}
+
+func (x *Response) equal(y *Response) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Result.(type) {
+	case *Response_Vm:
+		if p, ok := y.Result.(*Response_Vm); !ok || !(o.Vm.equal(p.Vm)) {
+			return false
+		}
+	case *Response_Node:
+		if p, ok := y.Result.(*Response_Node); !ok || !(o.Node.equal(p.Node)) {
+			return false
+		}
+	case *Response_Artifact:
+		if p, ok := y.Result.(*Response_Artifact); !ok || !(o.Artifact.equal(p.Artifact)) {
+			return false
+		}
+	case *Response_Settings:
+		if p, ok := y.Result.(*Response_Settings); !ok || !(o.Settings.equal(p.Settings)) {
+			return false
+		}
+	case *Response_Network:
+		if p, ok := y.Result.(*Response_Network); !ok || !(o.Network.equal(p.Network)) {
+			return false
+		}
+	case *Response_FloatingAddress:
+		if p, ok := y.Result.(*Response_FloatingAddress); !ok || !(o.FloatingAddress.equal(p.FloatingAddress)) {
+			return false
+		}
+	case *Response_Volume:
+		if p, ok := y.Result.(*Response_Volume); !ok || !(o.Volume.equal(p.Volume)) {
+			return false
+		}
+	case *Response_Snapshot:
+		if p, ok := y.Result.(*Response_Snapshot); !ok || !(o.Snapshot.equal(p.Snapshot)) {
+			return false
+		}
+	case *Response_Token:
+		if p, ok := y.Result.(*Response_Token); !ok || !(o.Token.equal(p.Token)) {
+			return false
+		}
+	case *Response_User:
+		if p, ok := y.Result.(*Response_User); !ok || !(o.User.equal(p.User)) {
+			return false
+		}
+	case *Response_Session:
+		if p, ok := y.Result.(*Response_Session); !ok || !(o.Session.equal(p.Session)) {
+			return false
+		}
+	case *Response_Kernel:
+		if p, ok := y.Result.(*Response_Kernel); !ok || !(o.Kernel.equal(p.Kernel)) {
+			return false
+		}
+	case *Response_Secret:
+		if p, ok := y.Result.(*Response_Secret); !ok || !(o.Secret.equal(p.Secret)) {
+			return false
+		}
+	default:
+		if y.Result != nil {
+			return false
+		}
+	}
+	return x.Error.equal(y.Error) &&
+		x.Revision == y.Revision &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *History) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3786,6 +7885,56 @@ func (x *History) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *History) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Vm = r.string()
+		case 18:
+			x.Generations = append(x.Generations, readInto(new(Generation), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *History) shallow() *History {
+	if x == nil {
+		return nil
+	}
+	return &History{
+		Vm:            x.Vm,
+		Generations:   cloneList(x.Generations),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *History) clone() *History {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Generations {
+		x.Generations[i] = v.clone()
+	}
+	return x
+}
+
+func (x *History) equal(y *History) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Generations) != len(y.Generations) {
+		return false
+	}
+	for i, v := range x.Generations {
+		if !(v.equal(y.Generations[i])) {
+			return false
+		}
+	}
+	return x.Vm == y.Vm &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DedupeRecord) sizeWire() (n int) {
@@ -3844,6 +7993,61 @@ func (x *DedupeRecord) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DedupeRecord) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Key = r.string()
+		case 18:
+			x.PayloadHash = r.bytes()
+		case 26:
+			r.require(x.Response == nil)
+			x.Response = readInto(new(Response), r.nested())
+		case 32:
+			x.LoggedTime = uint64(r.varint())
+		case 40:
+			x.Index = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DedupeRecord) shallow() *DedupeRecord {
+	if x == nil {
+		return nil
+	}
+	return &DedupeRecord{
+		Key:           x.Key,
+		PayloadHash:   x.PayloadHash,
+		Response:      x.Response,
+		LoggedTime:    x.LoggedTime,
+		Index:         x.Index,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DedupeRecord) clone() *DedupeRecord {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.PayloadHash = cloneList(x.PayloadHash)
+	x.Response = x.Response.clone()
+	return x
+}
+
+func (x *DedupeRecord) equal(y *DedupeRecord) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Key == y.Key &&
+		equalList(x.PayloadHash, y.PayloadHash) &&
+		x.Response.equal(y.Response) &&
+		x.LoggedTime == y.LoggedTime &&
+		x.Index == y.Index &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DedupeFloor) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3872,6 +8076,46 @@ func (x *DedupeFloor) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DedupeFloor) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Principal = r.string()
+		case 16:
+			x.Index = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DedupeFloor) shallow() *DedupeFloor {
+	if x == nil {
+		return nil
+	}
+	return &DedupeFloor{
+		Principal:     x.Principal,
+		Index:         x.Index,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DedupeFloor) clone() *DedupeFloor {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DedupeFloor) equal(y *DedupeFloor) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Principal == y.Principal &&
+		x.Index == y.Index &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Event) sizeWire() (n int) {
@@ -3951,6 +8195,74 @@ func (x *Event) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Event) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Index = uint64(r.varint())
+		case 16:
+			x.WallTime = int64(r.varint())
+		case 26:
+			x.Type = r.string()
+		case 34:
+			x.Vm = r.string()
+		case 42:
+			x.Node = r.string()
+		case 50:
+			x.Message = r.string()
+		case 58:
+			x.Principal = r.string()
+		case 1842:
+			x.VmUid = r.string()
+		case 1848:
+			x.LoggedTime = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Event) shallow() *Event {
+	if x == nil {
+		return nil
+	}
+	return &Event{
+		Index:         x.Index,
+		WallTime:      x.WallTime,
+		Type:          x.Type,
+		Vm:            x.Vm,
+		Node:          x.Node,
+		Message:       x.Message,
+		Principal:     x.Principal,
+		VmUid:         x.VmUid,
+		LoggedTime:    x.LoggedTime,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Event) clone() *Event {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Event) equal(y *Event) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Index == y.Index &&
+		x.WallTime == y.WallTime &&
+		x.Type == y.Type &&
+		x.Vm == y.Vm &&
+		x.Node == y.Node &&
+		x.Message == y.Message &&
+		x.Principal == y.Principal &&
+		x.VmUid == y.VmUid &&
+		x.LoggedTime == y.LoggedTime &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Meta) sizeWire() (n int) {
@@ -4174,6 +8486,176 @@ func (x *Meta) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Meta) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 26:
+			r.require(x.Settings == nil)
+			x.Settings = readInto(new(Settings), r.nested())
+		case 32:
+			x.LoggedTime = uint64(r.varint())
+		case 40:
+			x.Applied = uint64(r.varint())
+		case 48:
+			x.AppliedTerm = uint64(r.varint())
+		case 56:
+			x.PlaceMore = r.varint() != 0
+		case 82:
+			x.PlaceAfter = r.bytes()
+		case 120:
+			x.PlaceAgain = r.varint() != 0
+		case 66:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Voters = append(x.Voters, uint64(r.varint()))
+			}
+		case 74:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Learners = append(x.Learners, uint64(r.varint()))
+			}
+		case 90:
+			r.require(x.Pins == nil)
+			x.Pins = readInto(new(Pins), r.nested())
+		case 96:
+			x.RemovedFloor = uint64(r.varint())
+		case 104:
+			x.EventFloor = uint64(r.varint())
+		case 480:
+			x.DrainMore = r.varint() != 0
+		case 128:
+			x.Restored = uint64(r.varint())
+		case 136:
+			x.Unsettled = r.varint() != 0
+		case 144:
+			x.OldOff = r.varint() != 0
+		case 152:
+			x.SettlesAbout = int64(r.varint())
+		case 160:
+			x.OldLeaseMs = uint32(r.varint())
+		case 170:
+			for r := r.nested(); len(r.b) > 0; {
+				x.UncontainedHosts = append(x.UncontainedHosts, uint64(r.varint()))
+			}
+		case 1602:
+			x.Known = append(x.Known, readInto(new(KnownHistory), r.nested()))
+		case 640:
+			x.NetworkRevision = uint64(r.varint())
+		case 3520:
+			x.OpenVotes = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Meta) shallow() *Meta {
+	if x == nil {
+		return nil
+	}
+	return &Meta{
+		ClusterId:        x.ClusterId,
+		Generation:       x.Generation,
+		Settings:         x.Settings,
+		LoggedTime:       x.LoggedTime,
+		Applied:          x.Applied,
+		AppliedTerm:      x.AppliedTerm,
+		PlaceMore:        x.PlaceMore,
+		Voters:           cloneList(x.Voters),
+		Learners:         cloneList(x.Learners),
+		PlaceAfter:       x.PlaceAfter,
+		Pins:             x.Pins,
+		RemovedFloor:     x.RemovedFloor,
+		EventFloor:       x.EventFloor,
+		PlaceAgain:       x.PlaceAgain,
+		Restored:         x.Restored,
+		Unsettled:        x.Unsettled,
+		OldOff:           x.OldOff,
+		SettlesAbout:     x.SettlesAbout,
+		OldLeaseMs:       x.OldLeaseMs,
+		UncontainedHosts: cloneList(x.UncontainedHosts),
+		DrainMore:        x.DrainMore,
+		NetworkRevision:  x.NetworkRevision,
+		Known:            cloneList(x.Known),
+		OpenVotes:        x.OpenVotes,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Meta) clone() *Meta {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Settings = x.Settings.clone()
+	x.PlaceAfter = cloneList(x.PlaceAfter)
+	x.Pins = x.Pins.clone()
+	for i, v := range x.Known {
+		x.Known[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Meta) equal(y *Meta) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Voters) != len(y.Voters) {
+		return false
+	}
+	for i, v := range x.Voters {
+		if !(v == y.Voters[i]) {
+			return false
+		}
+	}
+	if len(x.Learners) != len(y.Learners) {
+		return false
+	}
+	for i, v := range x.Learners {
+		if !(v == y.Learners[i]) {
+			return false
+		}
+	}
+	if len(x.UncontainedHosts) != len(y.UncontainedHosts) {
+		return false
+	}
+	for i, v := range x.UncontainedHosts {
+		if !(v == y.UncontainedHosts[i]) {
+			return false
+		}
+	}
+	if len(x.Known) != len(y.Known) {
+		return false
+	}
+	for i, v := range x.Known {
+		if !(v.equal(y.Known[i])) {
+			return false
+		}
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Generation == y.Generation &&
+		x.Settings.equal(y.Settings) &&
+		x.LoggedTime == y.LoggedTime &&
+		x.Applied == y.Applied &&
+		x.AppliedTerm == y.AppliedTerm &&
+		x.PlaceMore == y.PlaceMore &&
+		equalList(x.PlaceAfter, y.PlaceAfter) &&
+		x.Pins.equal(y.Pins) &&
+		x.RemovedFloor == y.RemovedFloor &&
+		x.EventFloor == y.EventFloor &&
+		x.PlaceAgain == y.PlaceAgain &&
+		x.Restored == y.Restored &&
+		x.Unsettled == y.Unsettled &&
+		x.OldOff == y.OldOff &&
+		x.SettlesAbout == y.SettlesAbout &&
+		x.OldLeaseMs == y.OldLeaseMs &&
+		x.DrainMore == y.DrainMore &&
+		x.NetworkRevision == y.NetworkRevision &&
+		x.OpenVotes == y.OpenVotes &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *KnownHistory) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4202,6 +8684,46 @@ func (x *KnownHistory) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *KnownHistory) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Generation = uint64(r.varint())
+		case 16:
+			x.Revision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *KnownHistory) shallow() *KnownHistory {
+	if x == nil {
+		return nil
+	}
+	return &KnownHistory{
+		Generation:    x.Generation,
+		Revision:      x.Revision,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *KnownHistory) clone() *KnownHistory {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *KnownHistory) equal(y *KnownHistory) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Generation == y.Generation &&
+		x.Revision == y.Revision &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *BackupHeader) sizeWire() (n int) {
@@ -4291,6 +8813,86 @@ func (x *BackupHeader) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *BackupHeader) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 24:
+			x.Revision = uint64(r.varint())
+		case 32:
+			x.Level = uint32(r.varint())
+		case 40:
+			x.Records = uint64(r.varint())
+		case 50:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 58:
+			x.Version = r.string()
+		case 66:
+			x.Nodes = append(x.Nodes, readInto(new(Node), r.nested()))
+		case 72:
+			x.Vms = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *BackupHeader) shallow() *BackupHeader {
+	if x == nil {
+		return nil
+	}
+	return &BackupHeader{
+		ClusterId:     x.ClusterId,
+		Generation:    x.Generation,
+		Revision:      x.Revision,
+		Level:         x.Level,
+		Records:       x.Records,
+		CreateTime:    x.CreateTime,
+		Version:       x.Version,
+		Nodes:         cloneList(x.Nodes),
+		Vms:           x.Vms,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *BackupHeader) clone() *BackupHeader {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	for i, v := range x.Nodes {
+		x.Nodes[i] = v.clone()
+	}
+	return x
+}
+
+func (x *BackupHeader) equal(y *BackupHeader) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Nodes) != len(y.Nodes) {
+		return false
+	}
+	for i, v := range x.Nodes {
+		if !(v.equal(y.Nodes[i])) {
+			return false
+		}
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Generation == y.Generation &&
+		x.Revision == y.Revision &&
+		x.Level == y.Level &&
+		x.Records == y.Records &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Version == y.Version &&
+		x.Vms == y.Vms &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Snapshot) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4316,6 +8918,52 @@ func (x *Snapshot) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Snapshot) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Records = append(x.Records, readInto(new(Record), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Snapshot) shallow() *Snapshot {
+	if x == nil {
+		return nil
+	}
+	return &Snapshot{
+		Records:       cloneList(x.Records),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Snapshot) clone() *Snapshot {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Records {
+		x.Records[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Snapshot) equal(y *Snapshot) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Records) != len(y.Records) {
+		return false
+	}
+	for i, v := range x.Records {
+		if !(v.equal(y.Records[i])) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Record) sizeWire() (n int) {
@@ -4350,6 +8998,48 @@ func (x *Record) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Record) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Key = r.bytes()
+		case 18:
+			x.Value = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Record) shallow() *Record {
+	if x == nil {
+		return nil
+	}
+	return &Record{
+		Key:           x.Key,
+		Value:         x.Value,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Record) clone() *Record {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Key = cloneList(x.Key)
+	x.Value = cloneList(x.Value)
+	return x
+}
+
+func (x *Record) equal(y *Record) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.Key, y.Key) &&
+		equalList(x.Value, y.Value) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *TakeOver) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4378,6 +9068,46 @@ func (x *TakeOver) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *TakeOver) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Node = r.string()
+		case 18:
+			x.Directory = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *TakeOver) shallow() *TakeOver {
+	if x == nil {
+		return nil
+	}
+	return &TakeOver{
+		Node:          x.Node,
+		Directory:     x.Directory,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *TakeOver) clone() *TakeOver {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *TakeOver) equal(y *TakeOver) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Node == y.Node &&
+		x.Directory == y.Directory &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SetHostKeyOp) sizeWire() (n int) {
@@ -4412,6 +9142,48 @@ func (x *SetHostKeyOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SetHostKeyOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Key == nil)
+			x.Key = readInto(new(HostKey), r.nested())
+		case 18:
+			x.Replaces = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SetHostKeyOp) shallow() *SetHostKeyOp {
+	if x == nil {
+		return nil
+	}
+	return &SetHostKeyOp{
+		Key:           x.Key,
+		Replaces:      x.Replaces,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SetHostKeyOp) clone() *SetHostKeyOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Key = x.Key.clone()
+	return x
+}
+
+func (x *SetHostKeyOp) equal(y *SetHostKeyOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Key.equal(y.Key) &&
+		x.Replaces == y.Replaces &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HostKey) sizeWire() (n int) {
@@ -4457,4 +9229,53 @@ func (x *HostKey) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *HostKey) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Vm = r.string()
+		case 18:
+			x.PublicKey = r.string()
+		case 26:
+			x.AgeRecipient = r.string()
+		case 34:
+			x.Encrypted = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostKey) shallow() *HostKey {
+	if x == nil {
+		return nil
+	}
+	return &HostKey{
+		Vm:            x.Vm,
+		PublicKey:     x.PublicKey,
+		AgeRecipient:  x.AgeRecipient,
+		Encrypted:     x.Encrypted,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostKey) clone() *HostKey {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Encrypted = cloneList(x.Encrypted)
+	return x
+}
+
+func (x *HostKey) equal(y *HostKey) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Vm == y.Vm &&
+		x.PublicKey == y.PublicKey &&
+		x.AgeRecipient == y.AgeRecipient &&
+		equalList(x.Encrypted, y.Encrypted) &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -78,6 +78,83 @@ func (x *NetworkSpec) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *NetworkSpec) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Cidr = r.string()
+		case 18:
+			x.Gateway = r.string()
+		case 26:
+			x.Bridge = r.string()
+		case 34:
+			x.Dns = append(x.Dns, r.string())
+		case 42:
+			x.Cidr6 = r.string()
+		case 48:
+			x.Internal = r.varint() != 0
+		case 58:
+			x.HostPorts = append(x.HostPorts, readInto(new(PortRange), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NetworkSpec) shallow() *NetworkSpec {
+	if x == nil {
+		return nil
+	}
+	return &NetworkSpec{
+		Cidr:          x.Cidr,
+		Gateway:       x.Gateway,
+		Bridge:        x.Bridge,
+		Dns:           cloneList(x.Dns),
+		Cidr6:         x.Cidr6,
+		Internal:      x.Internal,
+		HostPorts:     cloneList(x.HostPorts),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *NetworkSpec) clone() *NetworkSpec {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.HostPorts {
+		x.HostPorts[i] = v.clone()
+	}
+	return x
+}
+
+func (x *NetworkSpec) equal(y *NetworkSpec) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Dns) != len(y.Dns) {
+		return false
+	}
+	for i, v := range x.Dns {
+		if !(v == y.Dns[i]) {
+			return false
+		}
+	}
+	if len(x.HostPorts) != len(y.HostPorts) {
+		return false
+	}
+	for i, v := range x.HostPorts {
+		if !(v.equal(y.HostPorts[i])) {
+			return false
+		}
+	}
+	return x.Cidr == y.Cidr &&
+		x.Gateway == y.Gateway &&
+		x.Bridge == y.Bridge &&
+		x.Cidr6 == y.Cidr6 &&
+		x.Internal == y.Internal &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PortRange) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -113,6 +190,50 @@ func (x *PortRange) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *PortRange) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Port = uint32(r.varint())
+		case 16:
+			x.Count = uint32(r.varint())
+		case 24:
+			x.Protocol = Protocol(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PortRange) shallow() *PortRange {
+	if x == nil {
+		return nil
+	}
+	return &PortRange{
+		Port:          x.Port,
+		Count:         x.Count,
+		Protocol:      x.Protocol,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PortRange) clone() *PortRange {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *PortRange) equal(y *PortRange) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Port == y.Port &&
+		x.Count == y.Count &&
+		x.Protocol == y.Protocol &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ClusterNetwork) sizeWire() (n int) {
@@ -190,6 +311,72 @@ func (x *ClusterNetwork) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ClusterNetwork) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(NetworkSpec), r.nested())
+		case 26:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 32:
+			x.Revision = uint64(r.varint())
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		case 1858:
+			x.Uid = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ClusterNetwork) shallow() *ClusterNetwork {
+	if x == nil {
+		return nil
+	}
+	return &ClusterNetwork{
+		Name:           x.Name,
+		Spec:           x.Spec,
+		CreateTime:     x.CreateTime,
+		Revision:       x.Revision,
+		Tags:           x.Tags,
+		ChangeRevision: x.ChangeRevision,
+		Uid:            x.Uid,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *ClusterNetwork) clone() *ClusterNetwork {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Tags = x.Tags.clone()
+	return x
+}
+
+func (x *ClusterNetwork) equal(y *ClusterNetwork) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Spec.equal(y.Spec) &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Revision == y.Revision &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		x.Uid == y.Uid &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FloatingAddress) sizeWire() (n int) {
@@ -277,6 +464,78 @@ func (x *FloatingAddress) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *FloatingAddress) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 32:
+			x.Verified = r.varint() != 0
+		case 42:
+			x.UsedBy = r.string()
+		case 50:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 58:
+			r.require(x.MoveTime == nil)
+			x.MoveTime = r.timestamp()
+		case 64:
+			x.Revision = uint64(r.varint())
+		case 72:
+			x.PreviousNodeId = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FloatingAddress) shallow() *FloatingAddress {
+	if x == nil {
+		return nil
+	}
+	return &FloatingAddress{
+		Address:        x.Address,
+		Uid:            x.Uid,
+		NodeId:         x.NodeId,
+		Verified:       x.Verified,
+		UsedBy:         x.UsedBy,
+		CreateTime:     x.CreateTime,
+		MoveTime:       x.MoveTime,
+		Revision:       x.Revision,
+		PreviousNodeId: x.PreviousNodeId,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *FloatingAddress) clone() *FloatingAddress {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.MoveTime = cloneTimestamp(x.MoveTime)
+	return x
+}
+
+func (x *FloatingAddress) equal(y *FloatingAddress) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		x.Uid == y.Uid &&
+		x.NodeId == y.NodeId &&
+		x.Verified == y.Verified &&
+		x.UsedBy == y.UsedBy &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		equalTimestamp(x.MoveTime, y.MoveTime) &&
+		x.Revision == y.Revision &&
+		x.PreviousNodeId == y.PreviousNodeId &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HostNetwork) sizeWire() (n int) {
@@ -375,6 +634,118 @@ func (x *HostNetwork) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *HostNetwork) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Mode = NetworkMode(r.varint())
+		case 18:
+			x.Detail = r.string()
+		case 26:
+			x.PublicKey = r.bytes()
+		case 32:
+			x.Port = uint32(r.varint())
+		case 50:
+			x.Addresses = append(x.Addresses, r.string())
+		case 58:
+			x.Routes = append(x.Routes, r.string())
+		case 66:
+			for r := r.nested(); len(r.b) > 0; {
+				x.UnreachablePeers = append(x.UnreachablePeers, uint64(r.varint()))
+			}
+		case 74:
+			x.PortConflicts = append(x.PortConflicts, readInto(new(PortConflict), r.nested()))
+		case 82:
+			x.Floating = append(x.Floating, readInto(new(FloatingReport), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostNetwork) shallow() *HostNetwork {
+	if x == nil {
+		return nil
+	}
+	return &HostNetwork{
+		Mode:             x.Mode,
+		Detail:           x.Detail,
+		PublicKey:        x.PublicKey,
+		Port:             x.Port,
+		Addresses:        cloneList(x.Addresses),
+		Routes:           cloneList(x.Routes),
+		UnreachablePeers: cloneList(x.UnreachablePeers),
+		PortConflicts:    cloneList(x.PortConflicts),
+		Floating:         cloneList(x.Floating),
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostNetwork) clone() *HostNetwork {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.PublicKey = cloneList(x.PublicKey)
+	for i, v := range x.PortConflicts {
+		x.PortConflicts[i] = v.clone()
+	}
+	for i, v := range x.Floating {
+		x.Floating[i] = v.clone()
+	}
+	return x
+}
+
+func (x *HostNetwork) equal(y *HostNetwork) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Addresses) != len(y.Addresses) {
+		return false
+	}
+	for i, v := range x.Addresses {
+		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	if len(x.Routes) != len(y.Routes) {
+		return false
+	}
+	for i, v := range x.Routes {
+		if !(v == y.Routes[i]) {
+			return false
+		}
+	}
+	if len(x.UnreachablePeers) != len(y.UnreachablePeers) {
+		return false
+	}
+	for i, v := range x.UnreachablePeers {
+		if !(v == y.UnreachablePeers[i]) {
+			return false
+		}
+	}
+	if len(x.PortConflicts) != len(y.PortConflicts) {
+		return false
+	}
+	for i, v := range x.PortConflicts {
+		if !(v.equal(y.PortConflicts[i])) {
+			return false
+		}
+	}
+	if len(x.Floating) != len(y.Floating) {
+		return false
+	}
+	for i, v := range x.Floating {
+		if !(v.equal(y.Floating[i])) {
+			return false
+		}
+	}
+	return x.Mode == y.Mode &&
+		x.Detail == y.Detail &&
+		equalList(x.PublicKey, y.PublicKey) &&
+		x.Port == y.Port &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *FloatingReport) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -410,6 +781,50 @@ func (x *FloatingReport) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *FloatingReport) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 16:
+			x.Held = r.varint() != 0
+		case 26:
+			x.UsedBy = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FloatingReport) shallow() *FloatingReport {
+	if x == nil {
+		return nil
+	}
+	return &FloatingReport{
+		Uid:           x.Uid,
+		Held:          x.Held,
+		UsedBy:        x.UsedBy,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FloatingReport) clone() *FloatingReport {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *FloatingReport) equal(y *FloatingReport) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Held == y.Held &&
+		x.UsedBy == y.UsedBy &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *NetworkTable) sizeWire() (n int) {
@@ -533,6 +948,154 @@ func (x *NetworkTable) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *NetworkTable) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Full = r.varint() != 0
+		case 16:
+			x.Revision = uint64(r.varint())
+		case 26:
+			r.require(x.Config == nil)
+			x.Config = readInto(new(NetworkConfig), r.nested())
+		case 34:
+			x.Networks = append(x.Networks, readInto(new(ClusterNetwork), r.nested()))
+		case 42:
+			x.Peers = append(x.Peers, readInto(new(Peer), r.nested()))
+		case 50:
+			x.Endpoints = append(x.Endpoints, readInto(new(Endpoint), r.nested()))
+		case 58:
+			x.FloatingAddresses = append(x.FloatingAddresses, readInto(new(FloatingAddress), r.nested()))
+		case 66:
+			x.RemovedNetworks = append(x.RemovedNetworks, r.string())
+		case 74:
+			for r := r.nested(); len(r.b) > 0; {
+				x.RemovedPeers = append(x.RemovedPeers, uint64(r.varint()))
+			}
+		case 82:
+			x.RemovedEndpoints = append(x.RemovedEndpoints, r.string())
+		case 90:
+			x.RemovedFloatingAddresses = append(x.RemovedFloatingAddresses, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NetworkTable) shallow() *NetworkTable {
+	if x == nil {
+		return nil
+	}
+	return &NetworkTable{
+		Full:                     x.Full,
+		Revision:                 x.Revision,
+		Config:                   x.Config,
+		Networks:                 cloneList(x.Networks),
+		Peers:                    cloneList(x.Peers),
+		Endpoints:                cloneList(x.Endpoints),
+		FloatingAddresses:        cloneList(x.FloatingAddresses),
+		RemovedNetworks:          cloneList(x.RemovedNetworks),
+		RemovedPeers:             cloneList(x.RemovedPeers),
+		RemovedEndpoints:         cloneList(x.RemovedEndpoints),
+		RemovedFloatingAddresses: cloneList(x.RemovedFloatingAddresses),
+		unknownFields:            cloneList(x.unknownFields),
+	}
+}
+
+func (x *NetworkTable) clone() *NetworkTable {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Config = x.Config.clone()
+	for i, v := range x.Networks {
+		x.Networks[i] = v.clone()
+	}
+	for i, v := range x.Peers {
+		x.Peers[i] = v.clone()
+	}
+	for i, v := range x.Endpoints {
+		x.Endpoints[i] = v.clone()
+	}
+	for i, v := range x.FloatingAddresses {
+		x.FloatingAddresses[i] = v.clone()
+	}
+	return x
+}
+
+func (x *NetworkTable) equal(y *NetworkTable) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Networks) != len(y.Networks) {
+		return false
+	}
+	for i, v := range x.Networks {
+		if !(v.equal(y.Networks[i])) {
+			return false
+		}
+	}
+	if len(x.Peers) != len(y.Peers) {
+		return false
+	}
+	for i, v := range x.Peers {
+		if !(v.equal(y.Peers[i])) {
+			return false
+		}
+	}
+	if len(x.Endpoints) != len(y.Endpoints) {
+		return false
+	}
+	for i, v := range x.Endpoints {
+		if !(v.equal(y.Endpoints[i])) {
+			return false
+		}
+	}
+	if len(x.FloatingAddresses) != len(y.FloatingAddresses) {
+		return false
+	}
+	for i, v := range x.FloatingAddresses {
+		if !(v.equal(y.FloatingAddresses[i])) {
+			return false
+		}
+	}
+	if len(x.RemovedNetworks) != len(y.RemovedNetworks) {
+		return false
+	}
+	for i, v := range x.RemovedNetworks {
+		if !(v == y.RemovedNetworks[i]) {
+			return false
+		}
+	}
+	if len(x.RemovedPeers) != len(y.RemovedPeers) {
+		return false
+	}
+	for i, v := range x.RemovedPeers {
+		if !(v == y.RemovedPeers[i]) {
+			return false
+		}
+	}
+	if len(x.RemovedEndpoints) != len(y.RemovedEndpoints) {
+		return false
+	}
+	for i, v := range x.RemovedEndpoints {
+		if !(v == y.RemovedEndpoints[i]) {
+			return false
+		}
+	}
+	if len(x.RemovedFloatingAddresses) != len(y.RemovedFloatingAddresses) {
+		return false
+	}
+	for i, v := range x.RemovedFloatingAddresses {
+		if !(v == y.RemovedFloatingAddresses[i]) {
+			return false
+		}
+	}
+	return x.Full == y.Full &&
+		x.Revision == y.Revision &&
+		x.Config.equal(y.Config) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *NetworkConfig) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -568,6 +1131,50 @@ func (x *NetworkConfig) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *NetworkConfig) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Cidr = r.string()
+		case 18:
+			x.Cidr6 = r.string()
+		case 24:
+			x.BlockLan = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NetworkConfig) shallow() *NetworkConfig {
+	if x == nil {
+		return nil
+	}
+	return &NetworkConfig{
+		Cidr:          x.Cidr,
+		Cidr6:         x.Cidr6,
+		BlockLan:      x.BlockLan,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *NetworkConfig) clone() *NetworkConfig {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *NetworkConfig) equal(y *NetworkConfig) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Cidr == y.Cidr &&
+		x.Cidr6 == y.Cidr6 &&
+		x.BlockLan == y.BlockLan &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Peer) sizeWire() (n int) {
@@ -657,6 +1264,86 @@ func (x *Peer) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Peer) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.Name = r.string()
+		case 26:
+			x.Address = r.string()
+		case 34:
+			x.Addresses = append(x.Addresses, r.string())
+		case 40:
+			x.Mode = NetworkMode(r.varint())
+		case 50:
+			x.PublicKey = r.bytes()
+		case 56:
+			x.Port = uint32(r.varint())
+		case 74:
+			x.TunnelAddress = r.string()
+		case 82:
+			x.TunnelAddress6 = r.string()
+		case 88:
+			x.Suspect = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Peer) shallow() *Peer {
+	if x == nil {
+		return nil
+	}
+	return &Peer{
+		NodeId:         x.NodeId,
+		Name:           x.Name,
+		Address:        x.Address,
+		Addresses:      cloneList(x.Addresses),
+		Mode:           x.Mode,
+		PublicKey:      x.PublicKey,
+		Port:           x.Port,
+		TunnelAddress:  x.TunnelAddress,
+		TunnelAddress6: x.TunnelAddress6,
+		Suspect:        x.Suspect,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *Peer) clone() *Peer {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.PublicKey = cloneList(x.PublicKey)
+	return x
+}
+
+func (x *Peer) equal(y *Peer) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Addresses) != len(y.Addresses) {
+		return false
+	}
+	for i, v := range x.Addresses {
+		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.Name == y.Name &&
+		x.Address == y.Address &&
+		x.Mode == y.Mode &&
+		equalList(x.PublicKey, y.PublicKey) &&
+		x.Port == y.Port &&
+		x.TunnelAddress == y.TunnelAddress &&
+		x.TunnelAddress6 == y.TunnelAddress6 &&
+		x.Suspect == y.Suspect &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Endpoint) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -731,6 +1418,80 @@ func (x *Endpoint) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Endpoint) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.Name = r.string()
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 34:
+			x.Interfaces = append(x.Interfaces, readInto(new(EndpointInterface), r.nested()))
+		case 40:
+			x.Stopped = r.varint() != 0
+		case 50:
+			x.Service = r.string()
+		case 56:
+			x.Replica = ReplicaState(r.varint())
+		case 64:
+			x.PortsReleased = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Endpoint) shallow() *Endpoint {
+	if x == nil {
+		return nil
+	}
+	return &Endpoint{
+		Uid:           x.Uid,
+		Name:          x.Name,
+		NodeId:        x.NodeId,
+		Interfaces:    cloneList(x.Interfaces),
+		Stopped:       x.Stopped,
+		Service:       x.Service,
+		Replica:       x.Replica,
+		PortsReleased: x.PortsReleased,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Endpoint) clone() *Endpoint {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Interfaces {
+		x.Interfaces[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Endpoint) equal(y *Endpoint) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Interfaces) != len(y.Interfaces) {
+		return false
+	}
+	for i, v := range x.Interfaces {
+		if !(v.equal(y.Interfaces[i])) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Name == y.Name &&
+		x.NodeId == y.NodeId &&
+		x.Stopped == y.Stopped &&
+		x.Service == y.Service &&
+		x.Replica == y.Replica &&
+		x.PortsReleased == y.PortsReleased &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *EndpointInterface) sizeWire() (n int) {
@@ -816,6 +1577,91 @@ func (x *EndpointInterface) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *EndpointInterface) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Network = r.string()
+		case 18:
+			x.Mac = r.string()
+		case 26:
+			x.Address = r.string()
+		case 34:
+			x.Address6 = r.string()
+		case 42:
+			x.Aliases = append(x.Aliases, r.string())
+		case 50:
+			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
+		case 56:
+			x.Detached = r.varint() != 0
+		case 66:
+			x.ServiceAddress = r.string()
+		case 74:
+			x.ServiceAddress6 = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *EndpointInterface) shallow() *EndpointInterface {
+	if x == nil {
+		return nil
+	}
+	return &EndpointInterface{
+		Network:         x.Network,
+		Mac:             x.Mac,
+		Address:         x.Address,
+		Address6:        x.Address6,
+		Aliases:         cloneList(x.Aliases),
+		Ports:           cloneList(x.Ports),
+		Detached:        x.Detached,
+		ServiceAddress:  x.ServiceAddress,
+		ServiceAddress6: x.ServiceAddress6,
+		unknownFields:   cloneList(x.unknownFields),
+	}
+}
+
+func (x *EndpointInterface) clone() *EndpointInterface {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Ports {
+		x.Ports[i] = v.clone()
+	}
+	return x
+}
+
+func (x *EndpointInterface) equal(y *EndpointInterface) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Aliases) != len(y.Aliases) {
+		return false
+	}
+	for i, v := range x.Aliases {
+		if !(v == y.Aliases[i]) {
+			return false
+		}
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.equal(y.Ports[i])) {
+			return false
+		}
+	}
+	return x.Network == y.Network &&
+		x.Mac == y.Mac &&
+		x.Address == y.Address &&
+		x.Address6 == y.Address6 &&
+		x.Detached == y.Detached &&
+		x.ServiceAddress == y.ServiceAddress &&
+		x.ServiceAddress6 == y.ServiceAddress6 &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *NetworkCursor) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -844,6 +1690,46 @@ func (x *NetworkCursor) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *NetworkCursor) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Rows = uint64(r.varint())
+		case 16:
+			x.Removals = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NetworkCursor) shallow() *NetworkCursor {
+	if x == nil {
+		return nil
+	}
+	return &NetworkCursor{
+		Rows:          x.Rows,
+		Removals:      x.Removals,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *NetworkCursor) clone() *NetworkCursor {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *NetworkCursor) equal(y *NetworkCursor) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Rows == y.Rows &&
+		x.Removals == y.Removals &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *NetworkPage) sizeWire() (n int) {
@@ -893,4 +1779,54 @@ func (x *NetworkPage) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *NetworkPage) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.From == nil)
+			x.From = readInto(new(NetworkCursor), r.nested())
+		case 18:
+			r.require(x.To == nil)
+			x.To = readInto(new(NetworkCursor), r.nested())
+		case 26:
+			r.require(x.Table == nil)
+			x.Table = readInto(new(NetworkTable), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NetworkPage) shallow() *NetworkPage {
+	if x == nil {
+		return nil
+	}
+	return &NetworkPage{
+		From:          x.From,
+		To:            x.To,
+		Table:         x.Table,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *NetworkPage) clone() *NetworkPage {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.From = x.From.clone()
+	x.To = x.To.clone()
+	x.Table = x.Table.clone()
+	return x
+}
+
+func (x *NetworkPage) equal(y *NetworkPage) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.From.equal(y.From) &&
+		x.To.equal(y.To) &&
+		x.Table.equal(y.Table) &&
+		equalList(x.unknownFields, y.unknownFields)
 }

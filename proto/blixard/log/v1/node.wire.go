@@ -46,6 +46,50 @@ func (x *Resources) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Resources) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Vcpus = uint32(r.varint())
+		case 16:
+			x.MemoryMib = uint64(r.varint())
+		case 24:
+			x.DiskMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Resources) shallow() *Resources {
+	if x == nil {
+		return nil
+	}
+	return &Resources{
+		Vcpus:         x.Vcpus,
+		MemoryMib:     x.MemoryMib,
+		DiskMib:       x.DiskMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Resources) clone() *Resources {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Resources) equal(y *Resources) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Vcpus == y.Vcpus &&
+		x.MemoryMib == y.MemoryMib &&
+		x.DiskMib == y.DiskMib &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *HostFacts) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -246,6 +290,182 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *HostFacts) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Capacity == nil)
+			x.Capacity = readInto(new(Resources), r.nested())
+		case 18:
+			x.Hypervisors = append(x.Hypervisors, readInto(new(HypervisorFact), r.nested()))
+		case 26:
+			r.mapEntry(&x.Labels)
+		case 34:
+			x.Version = r.string()
+		case 42:
+			x.MachineIds = append(x.MachineIds, r.string())
+		case 48:
+			x.HoldsForks = r.varint() != 0
+		case 64:
+			x.Nix = r.varint() != 0
+		case 74:
+			r.require(x.Kvm == nil)
+			x.Kvm = readInto(new(KVM), r.nested())
+		case 640:
+			x.Bridges = r.varint() != 0
+		case 650:
+			x.Links = append(x.Links, r.string())
+		case 656:
+			x.BridgeHelper = r.varint() != 0
+		case 664:
+			x.DiskFiles = r.varint() != 0
+		case 722:
+			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+		case 1202:
+			r.require(x.Isolation == nil)
+			x.Isolation = readInto(new(Isolation), r.nested())
+		case 1440:
+			x.Shares = r.varint() != 0
+		case 1450:
+			x.SharesWhy = r.string()
+		case 1458:
+			x.AllowPaths = append(x.AllowPaths, r.string())
+		case 1466:
+			x.PortSpace = r.string()
+		case 1762:
+			r.require(x.DiskShortage == nil)
+			x.DiskShortage = readInto(new(DiskShortage), r.nested())
+		case 82:
+			x.UnusableHypervisors = append(x.UnusableHypervisors, readInto(new(UnusableHypervisor), r.nested()))
+		case 3520:
+			x.HostOnly = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostFacts) shallow() *HostFacts {
+	if x == nil {
+		return nil
+	}
+	return &HostFacts{
+		Capacity:            x.Capacity,
+		Hypervisors:         cloneList(x.Hypervisors),
+		Labels:              x.Labels,
+		Version:             x.Version,
+		MachineIds:          cloneList(x.MachineIds),
+		HoldsForks:          x.HoldsForks,
+		Nix:                 x.Nix,
+		Kvm:                 x.Kvm,
+		UnusableHypervisors: cloneList(x.UnusableHypervisors),
+		Bridges:             x.Bridges,
+		Links:               cloneList(x.Links),
+		BridgeHelper:        x.BridgeHelper,
+		DiskFiles:           x.DiskFiles,
+		Devices:             cloneList(x.Devices),
+		Isolation:           x.Isolation,
+		Shares:              x.Shares,
+		SharesWhy:           x.SharesWhy,
+		AllowPaths:          cloneList(x.AllowPaths),
+		PortSpace:           x.PortSpace,
+		DiskShortage:        x.DiskShortage,
+		HostOnly:            x.HostOnly,
+		unknownFields:       cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostFacts) clone() *HostFacts {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Capacity = x.Capacity.clone()
+	for i, v := range x.Hypervisors {
+		x.Hypervisors[i] = v.clone()
+	}
+	x.Labels = cloneMap(x.Labels)
+	x.Kvm = x.Kvm.clone()
+	for i, v := range x.UnusableHypervisors {
+		x.UnusableHypervisors[i] = v.clone()
+	}
+	for i, v := range x.Devices {
+		x.Devices[i] = v.clone()
+	}
+	x.Isolation = x.Isolation.clone()
+	x.DiskShortage = x.DiskShortage.clone()
+	return x
+}
+
+func (x *HostFacts) equal(y *HostFacts) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Hypervisors) != len(y.Hypervisors) {
+		return false
+	}
+	for i, v := range x.Hypervisors {
+		if !(v.equal(y.Hypervisors[i])) {
+			return false
+		}
+	}
+	if len(x.MachineIds) != len(y.MachineIds) {
+		return false
+	}
+	for i, v := range x.MachineIds {
+		if !(v == y.MachineIds[i]) {
+			return false
+		}
+	}
+	if len(x.UnusableHypervisors) != len(y.UnusableHypervisors) {
+		return false
+	}
+	for i, v := range x.UnusableHypervisors {
+		if !(v.equal(y.UnusableHypervisors[i])) {
+			return false
+		}
+	}
+	if len(x.Links) != len(y.Links) {
+		return false
+	}
+	for i, v := range x.Links {
+		if !(v == y.Links[i]) {
+			return false
+		}
+	}
+	if len(x.Devices) != len(y.Devices) {
+		return false
+	}
+	for i, v := range x.Devices {
+		if !(v.equal(y.Devices[i])) {
+			return false
+		}
+	}
+	if len(x.AllowPaths) != len(y.AllowPaths) {
+		return false
+	}
+	for i, v := range x.AllowPaths {
+		if !(v == y.AllowPaths[i]) {
+			return false
+		}
+	}
+	return x.Capacity.equal(y.Capacity) &&
+		equalMap(x.Labels, y.Labels) &&
+		x.Version == y.Version &&
+		x.HoldsForks == y.HoldsForks &&
+		x.Nix == y.Nix &&
+		x.Kvm.equal(y.Kvm) &&
+		x.Bridges == y.Bridges &&
+		x.BridgeHelper == y.BridgeHelper &&
+		x.DiskFiles == y.DiskFiles &&
+		x.Isolation.equal(y.Isolation) &&
+		x.Shares == y.Shares &&
+		x.SharesWhy == y.SharesWhy &&
+		x.PortSpace == y.PortSpace &&
+		x.DiskShortage.equal(y.DiskShortage) &&
+		x.HostOnly == y.HostOnly &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *UnusableHypervisor) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -276,6 +496,46 @@ func (x *UnusableHypervisor) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *UnusableHypervisor) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 18:
+			x.Why = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *UnusableHypervisor) shallow() *UnusableHypervisor {
+	if x == nil {
+		return nil
+	}
+	return &UnusableHypervisor{
+		Hypervisor:    x.Hypervisor,
+		Why:           x.Why,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *UnusableHypervisor) clone() *UnusableHypervisor {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *UnusableHypervisor) equal(y *UnusableHypervisor) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Hypervisor == y.Hypervisor &&
+		x.Why == y.Why &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DiskShortage) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -304,6 +564,46 @@ func (x *DiskShortage) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *DiskShortage) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.FreeMib = uint64(r.varint())
+		case 16:
+			x.NeededMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DiskShortage) shallow() *DiskShortage {
+	if x == nil {
+		return nil
+	}
+	return &DiskShortage{
+		FreeMib:       x.FreeMib,
+		NeededMib:     x.NeededMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DiskShortage) clone() *DiskShortage {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DiskShortage) equal(y *DiskShortage) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.FreeMib == y.FreeMib &&
+		x.NeededMib == y.NeededMib &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Isolation) sizeWire() (n int) {
@@ -364,6 +664,69 @@ func (x *Isolation) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Isolation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Bounds = append(x.Bounds, r.string())
+		case 18:
+			x.BoundsWhy = r.string()
+		case 26:
+			x.Users = r.string()
+		case 34:
+			x.UsersWhy = r.string()
+		case 42:
+			x.Jailer = r.string()
+		case 50:
+			x.JailerWhy = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Isolation) shallow() *Isolation {
+	if x == nil {
+		return nil
+	}
+	return &Isolation{
+		Bounds:        cloneList(x.Bounds),
+		BoundsWhy:     x.BoundsWhy,
+		Users:         x.Users,
+		UsersWhy:      x.UsersWhy,
+		Jailer:        x.Jailer,
+		JailerWhy:     x.JailerWhy,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Isolation) clone() *Isolation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Isolation) equal(y *Isolation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Bounds) != len(y.Bounds) {
+		return false
+	}
+	for i, v := range x.Bounds {
+		if !(v == y.Bounds[i]) {
+			return false
+		}
+	}
+	return x.BoundsWhy == y.BoundsWhy &&
+		x.Users == y.Users &&
+		x.UsersWhy == y.UsersWhy &&
+		x.Jailer == y.Jailer &&
+		x.JailerWhy == y.JailerWhy &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *KVM) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -392,6 +755,46 @@ func (x *KVM) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *KVM) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Usable = r.varint() != 0
+		case 18:
+			x.Why = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *KVM) shallow() *KVM {
+	if x == nil {
+		return nil
+	}
+	return &KVM{
+		Usable:        x.Usable,
+		Why:           x.Why,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *KVM) clone() *KVM {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *KVM) equal(y *KVM) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Usable == y.Usable &&
+		x.Why == y.Why &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HypervisorFact) sizeWire() (n int) {
@@ -444,6 +847,63 @@ func (x *HypervisorFact) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *HypervisorFact) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 18:
+			x.Version = r.string()
+		case 24:
+			x.Kvm = r.varint() != 0
+		case 34:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Capabilities = append(x.Capabilities, Capability(r.varint()))
+			}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HypervisorFact) shallow() *HypervisorFact {
+	if x == nil {
+		return nil
+	}
+	return &HypervisorFact{
+		Hypervisor:    x.Hypervisor,
+		Version:       x.Version,
+		Kvm:           x.Kvm,
+		Capabilities:  cloneList(x.Capabilities),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HypervisorFact) clone() *HypervisorFact {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *HypervisorFact) equal(y *HypervisorFact) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Capabilities) != len(y.Capabilities) {
+		return false
+	}
+	for i, v := range x.Capabilities {
+		if !(v == y.Capabilities[i]) {
+			return false
+		}
+	}
+	return x.Hypervisor == y.Hypervisor &&
+		x.Version == y.Version &&
+		x.Kvm == y.Kvm &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HostState) sizeWire() (n int) {
@@ -679,6 +1139,182 @@ func (x *HostState) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *HostState) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.BootId = r.string()
+		case 16:
+			x.Epoch = uint64(r.varint())
+		case 24:
+			x.EpochState = EpochState(r.varint())
+		case 32:
+			x.Suspect = r.varint() != 0
+		case 42:
+			r.require(x.Facts == nil)
+			x.Facts = readInto(new(HostFacts), r.nested())
+		case 50:
+			r.require(x.Allocated == nil)
+			x.Allocated = readInto(new(Resources), r.nested())
+		case 56:
+			x.Instances = uint32(r.varint())
+		case 64:
+			x.Revision = uint64(r.varint())
+		case 72:
+			x.Sequence = uint64(r.varint())
+		case 88:
+			x.PrepareRevision = uint64(r.varint())
+		case 98:
+			x.RefusedBoots = append(x.RefusedBoots, r.string())
+		case 106:
+			r.require(x.SilentSince == nil)
+			x.SilentSince = r.timestamp()
+		case 112:
+			x.HeardRevision = uint64(r.varint())
+		case 3520:
+			x.Lapsed = r.varint() != 0
+		case 3528:
+			x.SilentEarlier = r.varint() != 0
+		case 3538:
+			r.require(x.WindowStart == nil)
+			x.WindowStart = r.timestamp()
+		case 960:
+			x.VolumeSequence = uint64(r.varint())
+		case 970:
+			x.OrphanVolumes = append(x.OrphanVolumes, readInto(new(VolumeReport), r.nested()))
+		case 1120:
+			x.SnapshotRevision = uint64(r.varint())
+		case 1138:
+			x.RefusedBoot = r.string()
+		case 1146:
+			x.RefusedMachineIds = append(x.RefusedMachineIds, r.string())
+		case 1128:
+			x.Off = r.varint() != 0
+		case 1600:
+			x.Unsearched = r.varint() != 0
+		case 1608:
+			x.WithdrawnRevision = uint64(r.varint())
+		case 3442:
+			r.require(x.Shutdown == nil)
+			x.Shutdown = readInto(new(Shutdown), r.nested())
+		case 642:
+			r.require(x.Network == nil)
+			x.Network = readInto(new(HostNetwork), r.nested())
+		case 650:
+			x.TunnelAddress = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostState) shallow() *HostState {
+	if x == nil {
+		return nil
+	}
+	return &HostState{
+		BootId:            x.BootId,
+		Epoch:             x.Epoch,
+		EpochState:        x.EpochState,
+		Suspect:           x.Suspect,
+		Facts:             x.Facts,
+		Allocated:         x.Allocated,
+		Instances:         x.Instances,
+		Revision:          x.Revision,
+		Sequence:          x.Sequence,
+		PrepareRevision:   x.PrepareRevision,
+		RefusedBoots:      cloneList(x.RefusedBoots),
+		SilentSince:       x.SilentSince,
+		HeardRevision:     x.HeardRevision,
+		Network:           x.Network,
+		TunnelAddress:     x.TunnelAddress,
+		VolumeSequence:    x.VolumeSequence,
+		OrphanVolumes:     cloneList(x.OrphanVolumes),
+		SnapshotRevision:  x.SnapshotRevision,
+		Off:               x.Off,
+		RefusedBoot:       x.RefusedBoot,
+		RefusedMachineIds: cloneList(x.RefusedMachineIds),
+		Unsearched:        x.Unsearched,
+		WithdrawnRevision: x.WithdrawnRevision,
+		Shutdown:          x.Shutdown,
+		Lapsed:            x.Lapsed,
+		SilentEarlier:     x.SilentEarlier,
+		WindowStart:       x.WindowStart,
+		unknownFields:     cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostState) clone() *HostState {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Facts = x.Facts.clone()
+	x.Allocated = x.Allocated.clone()
+	x.SilentSince = cloneTimestamp(x.SilentSince)
+	x.Network = x.Network.clone()
+	for i, v := range x.OrphanVolumes {
+		x.OrphanVolumes[i] = v.clone()
+	}
+	x.Shutdown = x.Shutdown.clone()
+	x.WindowStart = cloneTimestamp(x.WindowStart)
+	return x
+}
+
+func (x *HostState) equal(y *HostState) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.RefusedBoots) != len(y.RefusedBoots) {
+		return false
+	}
+	for i, v := range x.RefusedBoots {
+		if !(v == y.RefusedBoots[i]) {
+			return false
+		}
+	}
+	if len(x.OrphanVolumes) != len(y.OrphanVolumes) {
+		return false
+	}
+	for i, v := range x.OrphanVolumes {
+		if !(v.equal(y.OrphanVolumes[i])) {
+			return false
+		}
+	}
+	if len(x.RefusedMachineIds) != len(y.RefusedMachineIds) {
+		return false
+	}
+	for i, v := range x.RefusedMachineIds {
+		if !(v == y.RefusedMachineIds[i]) {
+			return false
+		}
+	}
+	return x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		x.EpochState == y.EpochState &&
+		x.Suspect == y.Suspect &&
+		x.Facts.equal(y.Facts) &&
+		x.Allocated.equal(y.Allocated) &&
+		x.Instances == y.Instances &&
+		x.Revision == y.Revision &&
+		x.Sequence == y.Sequence &&
+		x.PrepareRevision == y.PrepareRevision &&
+		equalTimestamp(x.SilentSince, y.SilentSince) &&
+		x.HeardRevision == y.HeardRevision &&
+		x.Network.equal(y.Network) &&
+		x.TunnelAddress == y.TunnelAddress &&
+		x.VolumeSequence == y.VolumeSequence &&
+		x.SnapshotRevision == y.SnapshotRevision &&
+		x.Off == y.Off &&
+		x.RefusedBoot == y.RefusedBoot &&
+		x.Unsearched == y.Unsearched &&
+		x.WithdrawnRevision == y.WithdrawnRevision &&
+		x.Shutdown.equal(y.Shutdown) &&
+		x.Lapsed == y.Lapsed &&
+		x.SilentEarlier == y.SilentEarlier &&
+		equalTimestamp(x.WindowStart, y.WindowStart) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Shutdown) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -707,6 +1343,46 @@ func (x *Shutdown) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Shutdown) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Index = uint64(r.varint())
+		case 16:
+			x.Complete = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Shutdown) shallow() *Shutdown {
+	if x == nil {
+		return nil
+	}
+	return &Shutdown{
+		Index:         x.Index,
+		Complete:      x.Complete,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Shutdown) clone() *Shutdown {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Shutdown) equal(y *Shutdown) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Index == y.Index &&
+		x.Complete == y.Complete &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Node) sizeWire() (n int) {
@@ -892,6 +1568,139 @@ func (x *Node) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Node) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 18:
+			x.Name = r.string()
+		case 26:
+			x.Address = r.string()
+		case 32:
+			x.Server = ServerState(r.varint())
+		case 42:
+			r.require(x.Host == nil)
+			x.Host = readInto(new(HostState), r.nested())
+		case 48:
+			x.Cordoned = r.varint() != 0
+		case 58:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 64:
+			x.Revision = uint64(r.varint())
+		case 72:
+			x.Level = uint32(r.varint())
+		case 482:
+			r.require(x.Drain == nil)
+			x.Drain = readInto(new(Drain), r.nested())
+		case 80:
+			x.Lost = r.varint() != 0
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		case 3202:
+			x.Key = r.string()
+		case 3208:
+			x.ServerSince = uint64(r.varint())
+		case 3216:
+			x.Standby = r.varint() != 0
+		case 3280:
+			x.Start = uint64(r.varint())
+		case 640:
+			x.PeerRevision = uint64(r.varint())
+		case 650:
+			x.MachineAddresses = append(x.MachineAddresses, r.string())
+		case 3520:
+			x.Demoted = r.varint() != 0
+		case 3530:
+			r.require(x.Absence == nil)
+			x.Absence = readInto(new(Absence), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Node) shallow() *Node {
+	if x == nil {
+		return nil
+	}
+	return &Node{
+		Id:               x.Id,
+		Name:             x.Name,
+		Address:          x.Address,
+		Server:           x.Server,
+		Host:             x.Host,
+		Cordoned:         x.Cordoned,
+		CreateTime:       x.CreateTime,
+		Revision:         x.Revision,
+		Level:            x.Level,
+		Lost:             x.Lost,
+		Drain:            x.Drain,
+		PeerRevision:     x.PeerRevision,
+		MachineAddresses: cloneList(x.MachineAddresses),
+		Tags:             x.Tags,
+		ChangeRevision:   x.ChangeRevision,
+		Key:              x.Key,
+		ServerSince:      x.ServerSince,
+		Standby:          x.Standby,
+		Start:            x.Start,
+		Demoted:          x.Demoted,
+		Absence:          x.Absence,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Node) clone() *Node {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Host = x.Host.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Drain = x.Drain.clone()
+	x.Tags = x.Tags.clone()
+	x.Absence = x.Absence.clone()
+	return x
+}
+
+func (x *Node) equal(y *Node) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.MachineAddresses) != len(y.MachineAddresses) {
+		return false
+	}
+	for i, v := range x.MachineAddresses {
+		if !(v == y.MachineAddresses[i]) {
+			return false
+		}
+	}
+	return x.Id == y.Id &&
+		x.Name == y.Name &&
+		x.Address == y.Address &&
+		x.Server == y.Server &&
+		x.Host.equal(y.Host) &&
+		x.Cordoned == y.Cordoned &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Revision == y.Revision &&
+		x.Level == y.Level &&
+		x.Lost == y.Lost &&
+		x.Drain.equal(y.Drain) &&
+		x.PeerRevision == y.PeerRevision &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		x.Key == y.Key &&
+		x.ServerSince == y.ServerSince &&
+		x.Standby == y.Standby &&
+		x.Start == y.Start &&
+		x.Demoted == y.Demoted &&
+		x.Absence.equal(y.Absence) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Absence) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -924,6 +1733,48 @@ func (x *Absence) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Absence) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.LoggedTime = uint64(r.varint())
+		case 18:
+			r.require(x.Time == nil)
+			x.Time = r.timestamp()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Absence) shallow() *Absence {
+	if x == nil {
+		return nil
+	}
+	return &Absence{
+		LoggedTime:    x.LoggedTime,
+		Time:          x.Time,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Absence) clone() *Absence {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Time = cloneTimestamp(x.Time)
+	return x
+}
+
+func (x *Absence) equal(y *Absence) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.LoggedTime == y.LoggedTime &&
+		equalTimestamp(x.Time, y.Time) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Drain) sizeWire() (n int) {
@@ -988,6 +1839,64 @@ func (x *Drain) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Drain) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Parallel = uint32(r.varint())
+		case 16:
+			x.StopLocal = r.varint() != 0
+		case 26:
+			r.require(x.StartTime == nil)
+			x.StartTime = r.timestamp()
+		case 32:
+			x.Moved = uint32(r.varint())
+		case 40:
+			x.Done = r.varint() != 0
+		case 800:
+			x.Begun = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Drain) shallow() *Drain {
+	if x == nil {
+		return nil
+	}
+	return &Drain{
+		Parallel:      x.Parallel,
+		StopLocal:     x.StopLocal,
+		StartTime:     x.StartTime,
+		Moved:         x.Moved,
+		Done:          x.Done,
+		Begun:         x.Begun,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Drain) clone() *Drain {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.StartTime = cloneTimestamp(x.StartTime)
+	return x
+}
+
+func (x *Drain) equal(y *Drain) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Parallel == y.Parallel &&
+		x.StopLocal == y.StopLocal &&
+		equalTimestamp(x.StartTime, y.StartTime) &&
+		x.Moved == y.Moved &&
+		x.Done == y.Done &&
+		x.Begun == y.Begun &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DrainMove) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1037,4 +1946,56 @@ func (x *DrainMove) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DrainMove) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Vm = r.string()
+		case 16:
+			x.Step = DrainStep(r.varint())
+		case 26:
+			x.Node = r.string()
+		case 34:
+			x.Message = r.string()
+		case 562:
+			x.From = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DrainMove) shallow() *DrainMove {
+	if x == nil {
+		return nil
+	}
+	return &DrainMove{
+		Vm:            x.Vm,
+		Step:          x.Step,
+		Node:          x.Node,
+		Message:       x.Message,
+		From:          x.From,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DrainMove) clone() *DrainMove {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DrainMove) equal(y *DrainMove) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Vm == y.Vm &&
+		x.Step == y.Step &&
+		x.Node == y.Node &&
+		x.Message == y.Message &&
+		x.From == y.From &&
+		equalList(x.unknownFields, y.unknownFields)
 }

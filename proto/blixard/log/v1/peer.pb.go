@@ -1324,6 +1324,7 @@ type Assignment struct {
 	// With remove: what may be deleted; unset: the host ends the VM and keeps its files for now.
 	Disposal *Disposal `protobuf:"bytes,201,opt,name=disposal,proto3" json:"disposal,omitempty"`
 	// An earlier incarnation whose files this one continues to use; unset: none.
+	// A later one may have taken these disks over without a report. The host then continues that one.
 	Continues *Incarnation `protobuf:"bytes,202,opt,name=continues,proto3" json:"continues,omitempty"`
 	// With remove: only if the VM has never run on the host; otherwise it continues.
 	UnlessRun     bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`

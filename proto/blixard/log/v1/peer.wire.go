@@ -137,6 +137,134 @@ func (x *Envelope) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Envelope) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.ClusterId = r.string()
+		case 16:
+			x.Generation = uint64(r.varint())
+		case 24:
+			x.From = uint64(r.varint())
+		case 32:
+			x.To = uint64(r.varint())
+		case 42:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Raft{r.bytes()}
+		case 50:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Sync{readInto(new(Sync), r.nested())}
+		case 58:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Grant{readInto(new(Grant), r.nested())}
+		case 66:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Forward{readInto(new(Forward), r.nested())}
+		case 162:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Hello{readInto(new(Hello), r.nested())}
+		case 170:
+			r.require(x.Body == nil)
+			x.Body = &Envelope_Directory{readInto(new(Directory), r.nested())}
+		case 74:
+			x.Snapshot = r.bytes()
+		case 80:
+			x.Level = uint32(r.varint())
+		case 90:
+			x.Address = r.string()
+		case 176:
+			x.ToStart = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Envelope) shallow() *Envelope {
+	if x == nil {
+		return nil
+	}
+	return &Envelope{
+		ClusterId:     x.ClusterId,
+		Generation:    x.Generation,
+		From:          x.From,
+		To:            x.To,
+		Snapshot:      x.Snapshot,
+		Level:         x.Level,
+		Address:       x.Address,
+		ToStart:       x.ToStart,
+		Body:          x.Body,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Envelope) clone() *Envelope {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Snapshot = cloneList(x.Snapshot)
+	switch o := x.Body.(type) {
+	case *Envelope_Raft:
+		x.Body = &Envelope_Raft{cloneList(o.Raft)}
+	case *Envelope_Sync:
+		x.Body = &Envelope_Sync{o.Sync.clone()}
+	case *Envelope_Grant:
+		x.Body = &Envelope_Grant{o.Grant.clone()}
+	case *Envelope_Forward:
+		x.Body = &Envelope_Forward{o.Forward.clone()}
+	case *Envelope_Hello:
+		x.Body = &Envelope_Hello{o.Hello.clone()}
+	case *Envelope_Directory:
+		x.Body = &Envelope_Directory{o.Directory.clone()}
+	}
+	return x
+}
+
+func (x *Envelope) equal(y *Envelope) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Body.(type) {
+	case *Envelope_Raft:
+		if p, ok := y.Body.(*Envelope_Raft); !ok || !(equalList(o.Raft, p.Raft)) {
+			return false
+		}
+	case *Envelope_Sync:
+		if p, ok := y.Body.(*Envelope_Sync); !ok || !(o.Sync.equal(p.Sync)) {
+			return false
+		}
+	case *Envelope_Grant:
+		if p, ok := y.Body.(*Envelope_Grant); !ok || !(o.Grant.equal(p.Grant)) {
+			return false
+		}
+	case *Envelope_Forward:
+		if p, ok := y.Body.(*Envelope_Forward); !ok || !(o.Forward.equal(p.Forward)) {
+			return false
+		}
+	case *Envelope_Hello:
+		if p, ok := y.Body.(*Envelope_Hello); !ok || !(o.Hello.equal(p.Hello)) {
+			return false
+		}
+	case *Envelope_Directory:
+		if p, ok := y.Body.(*Envelope_Directory); !ok || !(o.Directory.equal(p.Directory)) {
+			return false
+		}
+	default:
+		if y.Body != nil {
+			return false
+		}
+	}
+	return x.ClusterId == y.ClusterId &&
+		x.Generation == y.Generation &&
+		x.From == y.From &&
+		x.To == y.To &&
+		equalList(x.Snapshot, y.Snapshot) &&
+		x.Level == y.Level &&
+		x.Address == y.Address &&
+		x.ToStart == y.ToStart &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Hello) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -196,6 +324,74 @@ func (x *Hello) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Hello) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		case 18:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Starts = append(x.Starts, uint64(r.varint()))
+			}
+		case 24:
+			x.Revision = uint64(r.varint())
+		case 32:
+			x.Waiting = r.varint() != 0
+		case 642:
+			x.MachineAddresses = append(x.MachineAddresses, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Hello) shallow() *Hello {
+	if x == nil {
+		return nil
+	}
+	return &Hello{
+		Address:          x.Address,
+		Starts:           cloneList(x.Starts),
+		Revision:         x.Revision,
+		Waiting:          x.Waiting,
+		MachineAddresses: cloneList(x.MachineAddresses),
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Hello) clone() *Hello {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Hello) equal(y *Hello) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Starts) != len(y.Starts) {
+		return false
+	}
+	for i, v := range x.Starts {
+		if !(v == y.Starts[i]) {
+			return false
+		}
+	}
+	if len(x.MachineAddresses) != len(y.MachineAddresses) {
+		return false
+	}
+	for i, v := range x.MachineAddresses {
+		if !(v == y.MachineAddresses[i]) {
+			return false
+		}
+	}
+	return x.Address == y.Address &&
+		x.Revision == y.Revision &&
+		x.Waiting == y.Waiting &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Directory) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -249,6 +445,68 @@ func (x *Directory) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Directory) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+		case 16:
+			x.Revision = uint64(r.varint())
+		case 24:
+			x.LeaderId = uint64(r.varint())
+		case 32:
+			x.Start = uint64(r.varint())
+		case 40:
+			x.Active = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Directory) shallow() *Directory {
+	if x == nil {
+		return nil
+	}
+	return &Directory{
+		Servers:       cloneList(x.Servers),
+		Revision:      x.Revision,
+		LeaderId:      x.LeaderId,
+		Start:         x.Start,
+		Active:        x.Active,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Directory) clone() *Directory {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Servers {
+		x.Servers[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Directory) equal(y *Directory) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Servers) != len(y.Servers) {
+		return false
+	}
+	for i, v := range x.Servers {
+		if !(v.equal(y.Servers[i])) {
+			return false
+		}
+	}
+	return x.Revision == y.Revision &&
+		x.LeaderId == y.LeaderId &&
+		x.Start == y.Start &&
+		x.Active == y.Active &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Sync) sizeWire() (n int) {
@@ -478,6 +736,202 @@ func (x *Sync) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Sync) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.BootId = r.string()
+		case 24:
+			x.Epoch = uint64(r.varint())
+		case 32:
+			x.Nonce = uint64(r.varint())
+		case 40:
+			x.Revision = uint64(r.varint())
+		case 50:
+			x.Observations = append(x.Observations, readInto(new(Observation), r.nested()))
+		case 58:
+			r.require(x.Facts == nil)
+			x.Facts = readInto(new(HostFacts), r.nested())
+		case 64:
+			x.Lapsed = r.varint() != 0
+		case 72:
+			x.PrepareRevision = uint64(r.varint())
+		case 82:
+			x.Prepared = append(x.Prepared, readInto(new(Prepared), r.nested()))
+		case 90:
+			x.Address = r.string()
+		case 96:
+			x.News = r.varint() != 0
+		case 960:
+			x.VolumeRevision = uint64(r.varint())
+		case 970:
+			r.require(x.Volumes == nil)
+			x.Volumes = readInto(new(VolumeInventory), r.nested())
+		case 1120:
+			x.SnapshotRevision = uint64(r.varint())
+		case 1128:
+			x.SnapshotsKept = uint64(r.varint())
+		case 1138:
+			x.SnapshotsMissing = append(x.SnapshotsMissing, r.string())
+		case 1682:
+			x.Alive = append(x.Alive, readInto(new(AliveVM), r.nested()))
+		case 1602:
+			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
+		case 1608:
+			x.Searched = r.varint() != 0
+		case 3442:
+			r.require(x.Shutdown == nil)
+			x.Shutdown = readInto(new(Shutdown), r.nested())
+		case 642:
+			r.require(x.Network == nil)
+			x.Network = readInto(new(HostNetwork), r.nested())
+		case 650:
+			r.require(x.NetworkCursor == nil)
+			x.NetworkCursor = readInto(new(NetworkCursor), r.nested())
+		case 656:
+			x.RoutedRevision = uint64(r.varint())
+		case 666:
+			x.Withdrawing = append(x.Withdrawing, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Sync) shallow() *Sync {
+	if x == nil {
+		return nil
+	}
+	return &Sync{
+		NodeId:           x.NodeId,
+		BootId:           x.BootId,
+		Epoch:            x.Epoch,
+		Nonce:            x.Nonce,
+		Revision:         x.Revision,
+		Observations:     cloneList(x.Observations),
+		Facts:            x.Facts,
+		Lapsed:           x.Lapsed,
+		PrepareRevision:  x.PrepareRevision,
+		Prepared:         cloneList(x.Prepared),
+		Address:          x.Address,
+		News:             x.News,
+		Network:          x.Network,
+		NetworkCursor:    x.NetworkCursor,
+		RoutedRevision:   x.RoutedRevision,
+		Withdrawing:      cloneList(x.Withdrawing),
+		VolumeRevision:   x.VolumeRevision,
+		Volumes:          x.Volumes,
+		SnapshotRevision: x.SnapshotRevision,
+		SnapshotsKept:    x.SnapshotsKept,
+		SnapshotsMissing: cloneList(x.SnapshotsMissing),
+		Found:            cloneList(x.Found),
+		Searched:         x.Searched,
+		Alive:            cloneList(x.Alive),
+		Shutdown:         x.Shutdown,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Sync) clone() *Sync {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Observations {
+		x.Observations[i] = v.clone()
+	}
+	x.Facts = x.Facts.clone()
+	for i, v := range x.Prepared {
+		x.Prepared[i] = v.clone()
+	}
+	x.Network = x.Network.clone()
+	x.NetworkCursor = x.NetworkCursor.clone()
+	x.Volumes = x.Volumes.clone()
+	for i, v := range x.Found {
+		x.Found[i] = v.clone()
+	}
+	for i, v := range x.Alive {
+		x.Alive[i] = v.clone()
+	}
+	x.Shutdown = x.Shutdown.clone()
+	return x
+}
+
+func (x *Sync) equal(y *Sync) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Observations) != len(y.Observations) {
+		return false
+	}
+	for i, v := range x.Observations {
+		if !(v.equal(y.Observations[i])) {
+			return false
+		}
+	}
+	if len(x.Prepared) != len(y.Prepared) {
+		return false
+	}
+	for i, v := range x.Prepared {
+		if !(v.equal(y.Prepared[i])) {
+			return false
+		}
+	}
+	if len(x.Withdrawing) != len(y.Withdrawing) {
+		return false
+	}
+	for i, v := range x.Withdrawing {
+		if !(v == y.Withdrawing[i]) {
+			return false
+		}
+	}
+	if len(x.SnapshotsMissing) != len(y.SnapshotsMissing) {
+		return false
+	}
+	for i, v := range x.SnapshotsMissing {
+		if !(v == y.SnapshotsMissing[i]) {
+			return false
+		}
+	}
+	if len(x.Found) != len(y.Found) {
+		return false
+	}
+	for i, v := range x.Found {
+		if !(v.equal(y.Found[i])) {
+			return false
+		}
+	}
+	if len(x.Alive) != len(y.Alive) {
+		return false
+	}
+	for i, v := range x.Alive {
+		if !(v.equal(y.Alive[i])) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		x.Nonce == y.Nonce &&
+		x.Revision == y.Revision &&
+		x.Facts.equal(y.Facts) &&
+		x.Lapsed == y.Lapsed &&
+		x.PrepareRevision == y.PrepareRevision &&
+		x.Address == y.Address &&
+		x.News == y.News &&
+		x.Network.equal(y.Network) &&
+		x.NetworkCursor.equal(y.NetworkCursor) &&
+		x.RoutedRevision == y.RoutedRevision &&
+		x.VolumeRevision == y.VolumeRevision &&
+		x.Volumes.equal(y.Volumes) &&
+		x.SnapshotRevision == y.SnapshotRevision &&
+		x.SnapshotsKept == y.SnapshotsKept &&
+		x.Searched == y.Searched &&
+		x.Shutdown.equal(y.Shutdown) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *AliveVM) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -510,6 +964,48 @@ func (x *AliveVM) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *AliveVM) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AliveVM) shallow() *AliveVM {
+	if x == nil {
+		return nil
+	}
+	return &AliveVM{
+		Uid:           x.Uid,
+		Incarnation:   x.Incarnation,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AliveVM) clone() *AliveVM {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	return x
+}
+
+func (x *AliveVM) equal(y *AliveVM) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Incarnation.equal(y.Incarnation) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Disposal) sizeWire() (n int) {
@@ -560,6 +1056,63 @@ func (x *Disposal) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Disposal) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 24:
+			x.All = r.varint() != 0
+		case 34:
+			x.Disks = append(x.Disks, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Disposal) shallow() *Disposal {
+	if x == nil {
+		return nil
+	}
+	return &Disposal{
+		Uid:           x.Uid,
+		Incarnation:   x.Incarnation,
+		All:           x.All,
+		Disks:         cloneList(x.Disks),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Disposal) clone() *Disposal {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	return x
+}
+
+func (x *Disposal) equal(y *Disposal) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v == y.Disks[i]) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.All == y.All &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DiskOrder) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -602,6 +1155,54 @@ func (x *DiskOrder) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DiskOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 24:
+			x.Made = r.varint() != 0
+		case 2402:
+			x.TakeOver = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DiskOrder) shallow() *DiskOrder {
+	if x == nil {
+		return nil
+	}
+	return &DiskOrder{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		Made:          x.Made,
+		TakeOver:      x.TakeOver,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DiskOrder) clone() *DiskOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DiskOrder) equal(y *DiskOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Made == y.Made &&
+		x.TakeOver == y.TakeOver &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Grant) sizeWire() (n int) {
@@ -859,6 +1460,234 @@ func (x *Grant) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Grant) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.BootId = r.string()
+		case 24:
+			x.Epoch = uint64(r.varint())
+		case 32:
+			x.Nonce = uint64(r.varint())
+		case 40:
+			x.Granted = r.varint() != 0
+		case 50:
+			x.Refusal = r.string()
+		case 58:
+			r.require(x.Settings == nil)
+			x.Settings = readInto(new(Settings), r.nested())
+		case 64:
+			x.Sequence = uint64(r.varint())
+		case 72:
+			x.From = uint64(r.varint())
+		case 80:
+			x.To = uint64(r.varint())
+		case 90:
+			x.Assignments = append(x.Assignments, readInto(new(Assignment), r.nested()))
+		case 98:
+			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+		case 3200:
+			x.ServersRevision = uint64(r.varint())
+		case 3360:
+			x.Term = uint64(r.varint())
+		case 3368:
+			x.LoggedTime = uint64(r.varint())
+		case 104:
+			x.LeaderId = uint64(r.varint())
+		case 112:
+			x.PrepareRevision = uint64(r.varint())
+		case 122:
+			x.Preparations = append(x.Preparations, readInto(new(Preparation), r.nested()))
+		case 128:
+			x.Removed = r.varint() != 0
+		case 960:
+			x.VolumeRevision = uint64(r.varint())
+		case 970:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeOrder), r.nested()))
+		case 1120:
+			x.SnapshotRevision = uint64(r.varint())
+		case 1130:
+			x.Snapshots = append(x.Snapshots, r.string())
+		case 1138:
+			x.Known = append(x.Known, readInto(new(KnownHistory), r.nested()))
+		case 1602:
+			x.Disposals = append(x.Disposals, readInto(new(Disposal), r.nested()))
+		case 3442:
+			r.require(x.Shutdown == nil)
+			x.Shutdown = readInto(new(Shutdown), r.nested())
+		case 642:
+			r.require(x.Network == nil)
+			x.Network = readInto(new(NetworkPage), r.nested())
+		case 3520:
+			x.Promoted = r.varint() != 0
+		case 650:
+			x.Withdrawn = append(x.Withdrawn, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Grant) shallow() *Grant {
+	if x == nil {
+		return nil
+	}
+	return &Grant{
+		NodeId:           x.NodeId,
+		BootId:           x.BootId,
+		Epoch:            x.Epoch,
+		Nonce:            x.Nonce,
+		Granted:          x.Granted,
+		Refusal:          x.Refusal,
+		Settings:         x.Settings,
+		Sequence:         x.Sequence,
+		From:             x.From,
+		To:               x.To,
+		Assignments:      cloneList(x.Assignments),
+		Servers:          cloneList(x.Servers),
+		LeaderId:         x.LeaderId,
+		PrepareRevision:  x.PrepareRevision,
+		Preparations:     cloneList(x.Preparations),
+		Removed:          x.Removed,
+		Network:          x.Network,
+		Withdrawn:        cloneList(x.Withdrawn),
+		VolumeRevision:   x.VolumeRevision,
+		Volumes:          cloneList(x.Volumes),
+		SnapshotRevision: x.SnapshotRevision,
+		Snapshots:        cloneList(x.Snapshots),
+		Known:            cloneList(x.Known),
+		Disposals:        cloneList(x.Disposals),
+		ServersRevision:  x.ServersRevision,
+		Term:             x.Term,
+		LoggedTime:       x.LoggedTime,
+		Shutdown:         x.Shutdown,
+		Promoted:         x.Promoted,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Grant) clone() *Grant {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Settings = x.Settings.clone()
+	for i, v := range x.Assignments {
+		x.Assignments[i] = v.clone()
+	}
+	for i, v := range x.Servers {
+		x.Servers[i] = v.clone()
+	}
+	for i, v := range x.Preparations {
+		x.Preparations[i] = v.clone()
+	}
+	x.Network = x.Network.clone()
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	for i, v := range x.Known {
+		x.Known[i] = v.clone()
+	}
+	for i, v := range x.Disposals {
+		x.Disposals[i] = v.clone()
+	}
+	x.Shutdown = x.Shutdown.clone()
+	return x
+}
+
+func (x *Grant) equal(y *Grant) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Assignments) != len(y.Assignments) {
+		return false
+	}
+	for i, v := range x.Assignments {
+		if !(v.equal(y.Assignments[i])) {
+			return false
+		}
+	}
+	if len(x.Servers) != len(y.Servers) {
+		return false
+	}
+	for i, v := range x.Servers {
+		if !(v.equal(y.Servers[i])) {
+			return false
+		}
+	}
+	if len(x.Preparations) != len(y.Preparations) {
+		return false
+	}
+	for i, v := range x.Preparations {
+		if !(v.equal(y.Preparations[i])) {
+			return false
+		}
+	}
+	if len(x.Withdrawn) != len(y.Withdrawn) {
+		return false
+	}
+	for i, v := range x.Withdrawn {
+		if !(v == y.Withdrawn[i]) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Snapshots) != len(y.Snapshots) {
+		return false
+	}
+	for i, v := range x.Snapshots {
+		if !(v == y.Snapshots[i]) {
+			return false
+		}
+	}
+	if len(x.Known) != len(y.Known) {
+		return false
+	}
+	for i, v := range x.Known {
+		if !(v.equal(y.Known[i])) {
+			return false
+		}
+	}
+	if len(x.Disposals) != len(y.Disposals) {
+		return false
+	}
+	for i, v := range x.Disposals {
+		if !(v.equal(y.Disposals[i])) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.BootId == y.BootId &&
+		x.Epoch == y.Epoch &&
+		x.Nonce == y.Nonce &&
+		x.Granted == y.Granted &&
+		x.Refusal == y.Refusal &&
+		x.Settings.equal(y.Settings) &&
+		x.Sequence == y.Sequence &&
+		x.From == y.From &&
+		x.To == y.To &&
+		x.LeaderId == y.LeaderId &&
+		x.PrepareRevision == y.PrepareRevision &&
+		x.Removed == y.Removed &&
+		x.Network.equal(y.Network) &&
+		x.VolumeRevision == y.VolumeRevision &&
+		x.SnapshotRevision == y.SnapshotRevision &&
+		x.ServersRevision == y.ServersRevision &&
+		x.Term == y.Term &&
+		x.LoggedTime == y.LoggedTime &&
+		x.Shutdown.equal(y.Shutdown) &&
+		x.Promoted == y.Promoted &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Preparation) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -898,6 +1727,59 @@ func (x *Preparation) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Preparation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Runner == nil)
+			x.Runner = readInto(new(Runner), r.nested())
+		case 26:
+			x.Addresses = append(x.Addresses, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Preparation) shallow() *Preparation {
+	if x == nil {
+		return nil
+	}
+	return &Preparation{
+		Uid:           x.Uid,
+		Runner:        x.Runner,
+		Addresses:     cloneList(x.Addresses),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Preparation) clone() *Preparation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Runner = x.Runner.clone()
+	return x
+}
+
+func (x *Preparation) equal(y *Preparation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Addresses) != len(y.Addresses) {
+		return false
+	}
+	for i, v := range x.Addresses {
+		if !(v == y.Addresses[i]) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Runner.equal(y.Runner) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Assignment) sizeWire() (n int) {
@@ -1215,6 +2097,259 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Assignment) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.Name = r.string()
+		case 26:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 32:
+			x.Revision = uint64(r.varint())
+		case 42:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 48:
+			x.Run = r.varint() != 0
+		case 968:
+			x.SparedGeneration = uint32(r.varint())
+		case 56:
+			x.RunGeneration = uint32(r.varint())
+		case 64:
+			x.Remove = r.varint() != 0
+		case 72:
+			x.Lease = LeaseClass(r.varint())
+		case 80:
+			x.LeaseMs = uint32(r.varint())
+		case 88:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 98:
+			x.Sources = append(x.Sources, readInto(new(ArtifactSource), r.nested()))
+		case 104:
+			x.SpecGeneration = uint32(r.varint())
+		case 112:
+			x.RestartWhenBuilt = r.varint() != 0
+		case 122:
+			r.require(x.Pins == nil)
+			x.Pins = readInto(new(Pins), r.nested())
+		case 130:
+			r.require(x.Runner == nil)
+			x.Runner = readInto(new(Runner), r.nested())
+		case 138:
+			x.RunnerAddresses = append(x.RunnerAddresses, r.string())
+		case 144:
+			x.Fresh = r.varint() != 0
+		case 154:
+			r.require(x.Fallback == nil)
+			x.Fallback = readInto(new(Generation), r.nested())
+		case 498:
+			r.require(x.ArrivingBoot == nil)
+			x.ArrivingBoot = readInto(new(BootReport), r.nested())
+		case 160:
+			x.Paused = r.varint() != 0
+		case 642:
+			x.Interfaces = append(x.Interfaces, readInto(new(InterfaceConfig), r.nested()))
+		case 722:
+			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+		case 962:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeConfig), r.nested()))
+		case 1122:
+			x.Snapshots = append(x.Snapshots, readInto(new(SnapshotOrder), r.nested()))
+		case 1130:
+			r.require(x.Restore == nil)
+			x.Restore = readInto(new(RestoreFrom), r.nested())
+		case 802:
+			r.require(x.Migration == nil)
+			x.Migration = readInto(new(MigrationOrder), r.nested())
+		case 1602:
+			x.Disks = append(x.Disks, readInto(new(DiskOrder), r.nested()))
+		case 1610:
+			r.require(x.Disposal == nil)
+			x.Disposal = readInto(new(Disposal), r.nested())
+		case 1618:
+			r.require(x.Continues == nil)
+			x.Continues = readInto(new(Incarnation), r.nested())
+		case 1920:
+			x.UnlessRun = r.varint() != 0
+		case 3282:
+			r.require(x.PowerOrder == nil)
+			x.PowerOrder = readInto(new(PowerOrder), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Assignment) shallow() *Assignment {
+	if x == nil {
+		return nil
+	}
+	return &Assignment{
+		Uid:              x.Uid,
+		Name:             x.Name,
+		Incarnation:      x.Incarnation,
+		Revision:         x.Revision,
+		Spec:             x.Spec,
+		Run:              x.Run,
+		RunGeneration:    x.RunGeneration,
+		Remove:           x.Remove,
+		Lease:            x.Lease,
+		LeaseMs:          x.LeaseMs,
+		Hypervisor:       x.Hypervisor,
+		Sources:          cloneList(x.Sources),
+		SpecGeneration:   x.SpecGeneration,
+		RestartWhenBuilt: x.RestartWhenBuilt,
+		Pins:             x.Pins,
+		Runner:           x.Runner,
+		RunnerAddresses:  cloneList(x.RunnerAddresses),
+		Fresh:            x.Fresh,
+		Fallback:         x.Fallback,
+		Paused:           x.Paused,
+		ArrivingBoot:     x.ArrivingBoot,
+		Interfaces:       cloneList(x.Interfaces),
+		Devices:          cloneList(x.Devices),
+		Migration:        x.Migration,
+		Volumes:          cloneList(x.Volumes),
+		SparedGeneration: x.SparedGeneration,
+		Snapshots:        cloneList(x.Snapshots),
+		Restore:          x.Restore,
+		Disks:            cloneList(x.Disks),
+		Disposal:         x.Disposal,
+		Continues:        x.Continues,
+		UnlessRun:        x.UnlessRun,
+		PowerOrder:       x.PowerOrder,
+		unknownFields:    cloneList(x.unknownFields),
+	}
+}
+
+func (x *Assignment) clone() *Assignment {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	x.Spec = x.Spec.clone()
+	for i, v := range x.Sources {
+		x.Sources[i] = v.clone()
+	}
+	x.Pins = x.Pins.clone()
+	x.Runner = x.Runner.clone()
+	x.Fallback = x.Fallback.clone()
+	x.ArrivingBoot = x.ArrivingBoot.clone()
+	for i, v := range x.Interfaces {
+		x.Interfaces[i] = v.clone()
+	}
+	for i, v := range x.Devices {
+		x.Devices[i] = v.clone()
+	}
+	x.Migration = x.Migration.clone()
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	for i, v := range x.Snapshots {
+		x.Snapshots[i] = v.clone()
+	}
+	x.Restore = x.Restore.clone()
+	for i, v := range x.Disks {
+		x.Disks[i] = v.clone()
+	}
+	x.Disposal = x.Disposal.clone()
+	x.Continues = x.Continues.clone()
+	x.PowerOrder = x.PowerOrder.clone()
+	return x
+}
+
+func (x *Assignment) equal(y *Assignment) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Sources) != len(y.Sources) {
+		return false
+	}
+	for i, v := range x.Sources {
+		if !(v.equal(y.Sources[i])) {
+			return false
+		}
+	}
+	if len(x.RunnerAddresses) != len(y.RunnerAddresses) {
+		return false
+	}
+	for i, v := range x.RunnerAddresses {
+		if !(v == y.RunnerAddresses[i]) {
+			return false
+		}
+	}
+	if len(x.Interfaces) != len(y.Interfaces) {
+		return false
+	}
+	for i, v := range x.Interfaces {
+		if !(v.equal(y.Interfaces[i])) {
+			return false
+		}
+	}
+	if len(x.Devices) != len(y.Devices) {
+		return false
+	}
+	for i, v := range x.Devices {
+		if !(v.equal(y.Devices[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Snapshots) != len(y.Snapshots) {
+		return false
+	}
+	for i, v := range x.Snapshots {
+		if !(v.equal(y.Snapshots[i])) {
+			return false
+		}
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v.equal(y.Disks[i])) {
+			return false
+		}
+	}
+	return x.Uid == y.Uid &&
+		x.Name == y.Name &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.Revision == y.Revision &&
+		x.Spec.equal(y.Spec) &&
+		x.Run == y.Run &&
+		x.RunGeneration == y.RunGeneration &&
+		x.Remove == y.Remove &&
+		x.Lease == y.Lease &&
+		x.LeaseMs == y.LeaseMs &&
+		x.Hypervisor == y.Hypervisor &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.RestartWhenBuilt == y.RestartWhenBuilt &&
+		x.Pins.equal(y.Pins) &&
+		x.Runner.equal(y.Runner) &&
+		x.Fresh == y.Fresh &&
+		x.Fallback.equal(y.Fallback) &&
+		x.Paused == y.Paused &&
+		x.ArrivingBoot.equal(y.ArrivingBoot) &&
+		x.Migration.equal(y.Migration) &&
+		x.SparedGeneration == y.SparedGeneration &&
+		x.Restore.equal(y.Restore) &&
+		x.Disposal.equal(y.Disposal) &&
+		x.Continues.equal(y.Continues) &&
+		x.UnlessRun == y.UnlessRun &&
+		x.PowerOrder.equal(y.PowerOrder) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *MigrationOrder) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1278,6 +2413,66 @@ func (x *MigrationOrder) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *MigrationOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 16:
+			x.Role = MigrationRole(r.varint())
+		case 24:
+			x.PeerNodeId = uint64(r.varint())
+		case 34:
+			x.PeerAddress = r.string()
+		case 40:
+			x.Attempt = uint32(r.varint())
+		case 48:
+			x.Send = r.varint() != 0
+		case 2400:
+			x.Offline = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MigrationOrder) shallow() *MigrationOrder {
+	if x == nil {
+		return nil
+	}
+	return &MigrationOrder{
+		Id:            x.Id,
+		Role:          x.Role,
+		PeerNodeId:    x.PeerNodeId,
+		PeerAddress:   x.PeerAddress,
+		Attempt:       x.Attempt,
+		Send:          x.Send,
+		Offline:       x.Offline,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *MigrationOrder) clone() *MigrationOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *MigrationOrder) equal(y *MigrationOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.Role == y.Role &&
+		x.PeerNodeId == y.PeerNodeId &&
+		x.PeerAddress == y.PeerAddress &&
+		x.Attempt == y.Attempt &&
+		x.Send == y.Send &&
+		x.Offline == y.Offline &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeConfig) sizeWire() (n int) {
@@ -1348,6 +2543,68 @@ func (x *VolumeConfig) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *VolumeConfig) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Volume == nil)
+			x.Volume = readInto(new(VolumeOrder), r.nested())
+		case 18:
+			x.Disk = r.string()
+		case 24:
+			x.ReadOnly = r.varint() != 0
+		case 32:
+			x.Own = r.varint() != 0
+		case 42:
+			r.require(x.From == nil)
+			x.From = readInto(new(DiskOrder), r.nested())
+		case 1202:
+			r.require(x.Limit == nil)
+			x.Limit = readInto(new(DiskLimit), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeConfig) shallow() *VolumeConfig {
+	if x == nil {
+		return nil
+	}
+	return &VolumeConfig{
+		Volume:        x.Volume,
+		Disk:          x.Disk,
+		ReadOnly:      x.ReadOnly,
+		Own:           x.Own,
+		From:          x.From,
+		Limit:         x.Limit,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeConfig) clone() *VolumeConfig {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Volume = x.Volume.clone()
+	x.From = x.From.clone()
+	x.Limit = x.Limit.clone()
+	return x
+}
+
+func (x *VolumeConfig) equal(y *VolumeConfig) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Volume.equal(y.Volume) &&
+		x.Disk == y.Disk &&
+		x.ReadOnly == y.ReadOnly &&
+		x.Own == y.Own &&
+		x.From.equal(y.From) &&
+		x.Limit.equal(y.Limit) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *InterfaceConfig) sizeWire() (n int) {
@@ -1429,6 +2686,81 @@ func (x *InterfaceConfig) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *InterfaceConfig) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Mac = r.string()
+		case 18:
+			x.Network = r.string()
+		case 26:
+			x.Bridge = r.string()
+		case 34:
+			x.BridgeAddress = r.string()
+		case 42:
+			x.Address = r.string()
+		case 50:
+			x.Gateway = r.string()
+		case 58:
+			x.Dns = append(x.Dns, r.string())
+		case 66:
+			x.Address6 = r.string()
+		case 72:
+			x.Internal = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *InterfaceConfig) shallow() *InterfaceConfig {
+	if x == nil {
+		return nil
+	}
+	return &InterfaceConfig{
+		Mac:           x.Mac,
+		Network:       x.Network,
+		Bridge:        x.Bridge,
+		BridgeAddress: x.BridgeAddress,
+		Address:       x.Address,
+		Gateway:       x.Gateway,
+		Dns:           cloneList(x.Dns),
+		Address6:      x.Address6,
+		Internal:      x.Internal,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *InterfaceConfig) clone() *InterfaceConfig {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *InterfaceConfig) equal(y *InterfaceConfig) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Dns) != len(y.Dns) {
+		return false
+	}
+	for i, v := range x.Dns {
+		if !(v == y.Dns[i]) {
+			return false
+		}
+	}
+	return x.Mac == y.Mac &&
+		x.Network == y.Network &&
+		x.Bridge == y.Bridge &&
+		x.BridgeAddress == y.BridgeAddress &&
+		x.Address == y.Address &&
+		x.Gateway == y.Gateway &&
+		x.Address6 == y.Address6 &&
+		x.Internal == y.Internal &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Forward) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1454,4 +2786,50 @@ func (x *Forward) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Forward) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Commands = append(x.Commands, readInto(new(Command), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Forward) shallow() *Forward {
+	if x == nil {
+		return nil
+	}
+	return &Forward{
+		Commands:      cloneList(x.Commands),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Forward) clone() *Forward {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Commands {
+		x.Commands[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Forward) equal(y *Forward) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Commands) != len(y.Commands) {
+		return false
+	}
+	for i, v := range x.Commands {
+		if !(v.equal(y.Commands[i])) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }

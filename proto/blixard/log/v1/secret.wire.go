@@ -108,6 +108,77 @@ func (x *Secret) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Secret) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 26:
+			r.mapEntry(&x.Labels)
+		case 34:
+			r.mapEntry(&x.Annotations)
+		case 40:
+			x.Revision = uint64(r.varint())
+		case 50:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 58:
+			r.require(x.UpdateTime == nil)
+			x.UpdateTime = r.timestamp()
+		case 66:
+			x.Encrypted = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Secret) shallow() *Secret {
+	if x == nil {
+		return nil
+	}
+	return &Secret{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		Labels:        x.Labels,
+		Annotations:   x.Annotations,
+		Revision:      x.Revision,
+		CreateTime:    x.CreateTime,
+		UpdateTime:    x.UpdateTime,
+		Encrypted:     x.Encrypted,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Secret) clone() *Secret {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Labels = cloneMap(x.Labels)
+	x.Annotations = cloneMap(x.Annotations)
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.UpdateTime = cloneTimestamp(x.UpdateTime)
+	x.Encrypted = cloneList(x.Encrypted)
+	return x
+}
+
+func (x *Secret) equal(y *Secret) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		equalMap(x.Labels, y.Labels) &&
+		equalMap(x.Annotations, y.Annotations) &&
+		x.Revision == y.Revision &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		equalTimestamp(x.UpdateTime, y.UpdateTime) &&
+		equalList(x.Encrypted, y.Encrypted) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PutSecretOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -144,6 +215,51 @@ func (x *PutSecretOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *PutSecretOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Encrypted = r.bytes()
+		case 24:
+			x.Replace = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PutSecretOp) shallow() *PutSecretOp {
+	if x == nil {
+		return nil
+	}
+	return &PutSecretOp{
+		Name:          x.Name,
+		Encrypted:     x.Encrypted,
+		Replace:       x.Replace,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PutSecretOp) clone() *PutSecretOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Encrypted = cloneList(x.Encrypted)
+	return x
+}
+
+func (x *PutSecretOp) equal(y *PutSecretOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.Encrypted, y.Encrypted) &&
+		x.Replace == y.Replace &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ResealSecretOp) sizeWire() (n int) {
@@ -185,6 +301,52 @@ func (x *ResealSecretOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ResealSecretOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Encrypted = r.bytes()
+		case 26:
+			x.Replaces = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ResealSecretOp) shallow() *ResealSecretOp {
+	if x == nil {
+		return nil
+	}
+	return &ResealSecretOp{
+		Name:          x.Name,
+		Encrypted:     x.Encrypted,
+		Replaces:      x.Replaces,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ResealSecretOp) clone() *ResealSecretOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Encrypted = cloneList(x.Encrypted)
+	x.Replaces = cloneList(x.Replaces)
+	return x
+}
+
+func (x *ResealSecretOp) equal(y *ResealSecretOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.Encrypted, y.Encrypted) &&
+		equalList(x.Replaces, y.Replaces) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeleteSecretOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -206,4 +368,40 @@ func (x *DeleteSecretOp) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DeleteSecretOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeleteSecretOp) shallow() *DeleteSecretOp {
+	if x == nil {
+		return nil
+	}
+	return &DeleteSecretOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeleteSecretOp) clone() *DeleteSecretOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeleteSecretOp) equal(y *DeleteSecretOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -71,6 +71,72 @@ func (x *Session) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Session) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 16:
+			x.Deadline = uint64(r.varint())
+		case 26:
+			x.Items = append(x.Items, readInto(new(SessionItem), r.nested()))
+		case 32:
+			x.Ended = r.varint() != 0
+		case 3202:
+			x.Owner = r.string()
+		case 42:
+			x.Lock = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Session) shallow() *Session {
+	if x == nil {
+		return nil
+	}
+	return &Session{
+		Id:            x.Id,
+		Deadline:      x.Deadline,
+		Items:         cloneList(x.Items),
+		Ended:         x.Ended,
+		Lock:          x.Lock,
+		Owner:         x.Owner,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Session) clone() *Session {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Items {
+		x.Items[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Session) equal(y *Session) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Items) != len(y.Items) {
+		return false
+	}
+	for i, v := range x.Items {
+		if !(v.equal(y.Items[i])) {
+			return false
+		}
+	}
+	return x.Id == y.Id &&
+		x.Deadline == y.Deadline &&
+		x.Ended == y.Ended &&
+		x.Lock == y.Lock &&
+		x.Owner == y.Owner &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SessionItem) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -113,4 +179,52 @@ func (x *SessionItem) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SessionItem) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Vm = r.string()
+		case 18:
+			x.Snapshot = r.string()
+		case 26:
+			x.Volume = r.string()
+		case 34:
+			x.Uid = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SessionItem) shallow() *SessionItem {
+	if x == nil {
+		return nil
+	}
+	return &SessionItem{
+		Vm:            x.Vm,
+		Snapshot:      x.Snapshot,
+		Volume:        x.Volume,
+		Uid:           x.Uid,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SessionItem) clone() *SessionItem {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SessionItem) equal(y *SessionItem) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Vm == y.Vm &&
+		x.Snapshot == y.Snapshot &&
+		x.Volume == y.Volume &&
+		x.Uid == y.Uid &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -179,6 +179,125 @@ func (x *VMSnapshot) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VMSnapshot) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 26:
+			x.Vm = r.string()
+		case 34:
+			x.VmUid = r.string()
+		case 42:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 48:
+			x.SpecGeneration = uint32(r.varint())
+		case 58:
+			x.SpecHash = r.bytes()
+		case 64:
+			x.NodeId = uint64(r.varint())
+		case 74:
+			x.Node = r.string()
+		case 80:
+			x.State = SnapshotState(r.varint())
+		case 90:
+			x.Message = r.string()
+		case 96:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 106:
+			r.require(x.Image == nil)
+			x.Image = readInto(new(SnapshotImage), r.nested())
+		case 112:
+			x.DiskMib = uint64(r.varint())
+		case 122:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 128:
+			x.Revision = uint64(r.varint())
+		case 138:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VMSnapshot) shallow() *VMSnapshot {
+	if x == nil {
+		return nil
+	}
+	return &VMSnapshot{
+		Name:           x.Name,
+		Uid:            x.Uid,
+		Vm:             x.Vm,
+		VmUid:          x.VmUid,
+		Spec:           x.Spec,
+		SpecGeneration: x.SpecGeneration,
+		SpecHash:       x.SpecHash,
+		NodeId:         x.NodeId,
+		Node:           x.Node,
+		State:          x.State,
+		Message:        x.Message,
+		Hypervisor:     x.Hypervisor,
+		Image:          x.Image,
+		DiskMib:        x.DiskMib,
+		CreateTime:     x.CreateTime,
+		Revision:       x.Revision,
+		Incarnation:    x.Incarnation,
+		Tags:           x.Tags,
+		ChangeRevision: x.ChangeRevision,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *VMSnapshot) clone() *VMSnapshot {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.SpecHash = cloneList(x.SpecHash)
+	x.Image = x.Image.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Incarnation = x.Incarnation.clone()
+	x.Tags = x.Tags.clone()
+	return x
+}
+
+func (x *VMSnapshot) equal(y *VMSnapshot) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Vm == y.Vm &&
+		x.VmUid == y.VmUid &&
+		x.Spec.equal(y.Spec) &&
+		x.SpecGeneration == y.SpecGeneration &&
+		equalList(x.SpecHash, y.SpecHash) &&
+		x.NodeId == y.NodeId &&
+		x.Node == y.Node &&
+		x.State == y.State &&
+		x.Message == y.Message &&
+		x.Hypervisor == y.Hypervisor &&
+		x.Image.equal(y.Image) &&
+		x.DiskMib == y.DiskMib &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Revision == y.Revision &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SnapshotImage) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -230,6 +349,58 @@ func (x *SnapshotImage) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SnapshotImage) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.SizeBytes = uint64(r.varint())
+		case 18:
+			x.Sha256 = r.string()
+		case 26:
+			x.Version = r.string()
+		case 34:
+			x.Machine = r.string()
+		case 40:
+			x.PausedMs = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SnapshotImage) shallow() *SnapshotImage {
+	if x == nil {
+		return nil
+	}
+	return &SnapshotImage{
+		SizeBytes:     x.SizeBytes,
+		Sha256:        x.Sha256,
+		Version:       x.Version,
+		Machine:       x.Machine,
+		PausedMs:      x.PausedMs,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SnapshotImage) clone() *SnapshotImage {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SnapshotImage) equal(y *SnapshotImage) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.SizeBytes == y.SizeBytes &&
+		x.Sha256 == y.Sha256 &&
+		x.Version == y.Version &&
+		x.Machine == y.Machine &&
+		x.PausedMs == y.PausedMs &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SnapshotOrder) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -251,6 +422,42 @@ func (x *SnapshotOrder) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SnapshotOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SnapshotOrder) shallow() *SnapshotOrder {
+	if x == nil {
+		return nil
+	}
+	return &SnapshotOrder{
+		Uid:           x.Uid,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SnapshotOrder) clone() *SnapshotOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SnapshotOrder) equal(y *SnapshotOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *SnapshotResult) sizeWire() (n int) {
@@ -292,4 +499,50 @@ func (x *SnapshotResult) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *SnapshotResult) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			r.require(x.Image == nil)
+			x.Image = readInto(new(SnapshotImage), r.nested())
+		case 26:
+			x.Message = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SnapshotResult) shallow() *SnapshotResult {
+	if x == nil {
+		return nil
+	}
+	return &SnapshotResult{
+		Uid:           x.Uid,
+		Image:         x.Image,
+		Message:       x.Message,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SnapshotResult) clone() *SnapshotResult {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Image = x.Image.clone()
+	return x
+}
+
+func (x *SnapshotResult) equal(y *SnapshotResult) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Image.equal(y.Image) &&
+		x.Message == y.Message &&
+		equalList(x.unknownFields, y.unknownFields)
 }

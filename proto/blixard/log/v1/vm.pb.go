@@ -6332,6 +6332,9 @@ type VMDisk struct {
 	Replaces string `protobuf:"bytes,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	// With replaces: a host has reported that the guest has run with this disk.
 	Started bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
+	// The host was lost before it reported the disk, and the VM then began to wait for its host.
+	// That host uses the file if it has one, and otherwise creates the disk.
+	Awaited bool `protobuf:"varint,10,opt,name=awaited,proto3" json:"awaited,omitempty"`
 	// A directory of microvm.nix on the host, which the disk is a copy of when it is made.
 	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6427,6 +6430,13 @@ func (x *VMDisk) GetReplaces() string {
 func (x *VMDisk) GetStarted() bool {
 	if x != nil {
 		return x.Started
+	}
+	return false
+}
+
+func (x *VMDisk) GetAwaited() bool {
+	if x != nil {
+		return x.Awaited
 	}
 	return false
 }
@@ -7386,7 +7396,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vRestartMark\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x99\x02\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb3\x02\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
@@ -7397,7 +7407,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"written_by\x18\x06 \x01(\v2\x1b.blixard.log.v1.IncarnationR\twrittenBy\x12\x18\n" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
 	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
-	"\astarted\x18\t \x01(\bR\astarted\x12\x1c\n" +
+	"\astarted\x18\t \x01(\bR\astarted\x12\x18\n" +
+	"\aawaited\x18\n" +
+	" \x01(\bR\aawaited\x12\x1c\n" +
 	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xcf\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +

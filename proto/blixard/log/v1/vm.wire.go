@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17980) + uint(17980-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18006) + uint(18006-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -37,6 +37,46 @@ func (x *Artifact) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Artifact) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Digest = r.string()
+		case 16:
+			x.Size = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Artifact) shallow() *Artifact {
+	if x == nil {
+		return nil
+	}
+	return &Artifact{
+		Digest:        x.Digest,
+		Size:          x.Size,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Artifact) clone() *Artifact {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Artifact) equal(y *Artifact) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Digest == y.Digest &&
+		x.Size == y.Size &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Image) sizeWire() (n int) {
@@ -104,6 +144,74 @@ func (x *Image) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Image) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Kernel == nil)
+			x.Kernel = readInto(new(Artifact), r.nested())
+		case 18:
+			r.require(x.Initrd == nil)
+			x.Initrd = readInto(new(Artifact), r.nested())
+		case 26:
+			x.Cmdline = r.string()
+		case 34:
+			x.Disks = append(x.Disks, readInto(new(Disk), r.nested()))
+		case 2002:
+			r.require(x.Program == nil)
+			x.Program = readInto(new(Program), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Image) shallow() *Image {
+	if x == nil {
+		return nil
+	}
+	return &Image{
+		Kernel:        x.Kernel,
+		Initrd:        x.Initrd,
+		Cmdline:       x.Cmdline,
+		Disks:         cloneList(x.Disks),
+		Program:       x.Program,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Image) clone() *Image {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Kernel = x.Kernel.clone()
+	x.Initrd = x.Initrd.clone()
+	for i, v := range x.Disks {
+		x.Disks[i] = v.clone()
+	}
+	x.Program = x.Program.clone()
+	return x
+}
+
+func (x *Image) equal(y *Image) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v.equal(y.Disks[i])) {
+			return false
+		}
+	}
+	return x.Kernel.equal(y.Kernel) &&
+		x.Initrd.equal(y.Initrd) &&
+		x.Cmdline == y.Cmdline &&
+		x.Program.equal(y.Program) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Program) sizeWire() (n int) {
@@ -225,6 +333,112 @@ func (x *Program) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Program) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Argv = append(x.Argv, r.string())
+		case 18:
+			r.mapEntry(&x.Env)
+		case 26:
+			x.WorkingDir = r.string()
+		case 34:
+			x.User = r.string()
+		case 4002:
+			r.require(x.Guest == nil)
+			x.Guest = readInto(new(GuestOptions), r.nested())
+		case 42:
+			x.StopSignal = r.string()
+		case 482:
+			x.FilePaths = append(x.FilePaths, r.string())
+		case 48:
+			x.Terminal = r.varint() != 0
+		case 3296:
+			x.KeepInput = r.varint() != 0
+		case 5602:
+			x.Image = r.string()
+		case 5680:
+			x.Layer = uint64(r.varint())
+		case 5690:
+			for r := r.nested(); len(r.b) > 0; {
+				x.KeptLayers = append(x.KeptLayers, uint64(r.varint()))
+			}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Program) shallow() *Program {
+	if x == nil {
+		return nil
+	}
+	return &Program{
+		Argv:          cloneList(x.Argv),
+		Env:           x.Env,
+		WorkingDir:    x.WorkingDir,
+		User:          x.User,
+		StopSignal:    x.StopSignal,
+		Terminal:      x.Terminal,
+		FilePaths:     cloneList(x.FilePaths),
+		KeepInput:     x.KeepInput,
+		Guest:         x.Guest,
+		Image:         x.Image,
+		Layer:         x.Layer,
+		KeptLayers:    cloneList(x.KeptLayers),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Program) clone() *Program {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Env = cloneMap(x.Env)
+	x.Guest = x.Guest.clone()
+	return x
+}
+
+func (x *Program) equal(y *Program) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Argv) != len(y.Argv) {
+		return false
+	}
+	for i, v := range x.Argv {
+		if !(v == y.Argv[i]) {
+			return false
+		}
+	}
+	if len(x.FilePaths) != len(y.FilePaths) {
+		return false
+	}
+	for i, v := range x.FilePaths {
+		if !(v == y.FilePaths[i]) {
+			return false
+		}
+	}
+	if len(x.KeptLayers) != len(y.KeptLayers) {
+		return false
+	}
+	for i, v := range x.KeptLayers {
+		if !(v == y.KeptLayers[i]) {
+			return false
+		}
+	}
+	return equalMap(x.Env, y.Env) &&
+		x.WorkingDir == y.WorkingDir &&
+		x.User == y.User &&
+		x.StopSignal == y.StopSignal &&
+		x.Terminal == y.Terminal &&
+		x.KeepInput == y.KeepInput &&
+		x.Guest.equal(y.Guest) &&
+		x.Image == y.Image &&
+		x.Layer == y.Layer &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ContainerImage) sizeWire() (n int) {
@@ -349,6 +563,124 @@ func (x *ContainerImage) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ContainerImage) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Reference = r.string()
+		case 18:
+			x.Entrypoint = append(x.Entrypoint, r.string())
+		case 26:
+			x.Args = append(x.Args, r.string())
+		case 34:
+			r.mapEntry(&x.Env)
+		case 42:
+			x.WorkingDir = r.string()
+		case 50:
+			x.User = r.string()
+		case 4002:
+			r.require(x.Guest == nil)
+			x.Guest = readInto(new(GuestOptions), r.nested())
+		case 56:
+			x.SizeMib = uint64(r.varint())
+		case 482:
+			x.Files = append(x.Files, readInto(new(MountedFiles), r.nested()))
+		case 64:
+			x.Terminal = r.varint() != 0
+		case 3282:
+			x.Volumes = append(x.Volumes, r.string())
+		case 3290:
+			x.StopSignal = r.string()
+		case 3296:
+			x.KeepInput = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ContainerImage) shallow() *ContainerImage {
+	if x == nil {
+		return nil
+	}
+	return &ContainerImage{
+		Reference:     x.Reference,
+		Entrypoint:    cloneList(x.Entrypoint),
+		Args:          cloneList(x.Args),
+		Env:           x.Env,
+		WorkingDir:    x.WorkingDir,
+		User:          x.User,
+		SizeMib:       x.SizeMib,
+		Terminal:      x.Terminal,
+		Files:         cloneList(x.Files),
+		Volumes:       cloneList(x.Volumes),
+		StopSignal:    x.StopSignal,
+		KeepInput:     x.KeepInput,
+		Guest:         x.Guest,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ContainerImage) clone() *ContainerImage {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Env = cloneMap(x.Env)
+	for i, v := range x.Files {
+		x.Files[i] = v.clone()
+	}
+	x.Guest = x.Guest.clone()
+	return x
+}
+
+func (x *ContainerImage) equal(y *ContainerImage) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Entrypoint) != len(y.Entrypoint) {
+		return false
+	}
+	for i, v := range x.Entrypoint {
+		if !(v == y.Entrypoint[i]) {
+			return false
+		}
+	}
+	if len(x.Args) != len(y.Args) {
+		return false
+	}
+	for i, v := range x.Args {
+		if !(v == y.Args[i]) {
+			return false
+		}
+	}
+	if len(x.Files) != len(y.Files) {
+		return false
+	}
+	for i, v := range x.Files {
+		if !(v.equal(y.Files[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v == y.Volumes[i]) {
+			return false
+		}
+	}
+	return x.Reference == y.Reference &&
+		equalMap(x.Env, y.Env) &&
+		x.WorkingDir == y.WorkingDir &&
+		x.User == y.User &&
+		x.SizeMib == y.SizeMib &&
+		x.Terminal == y.Terminal &&
+		x.StopSignal == y.StopSignal &&
+		x.KeepInput == y.KeepInput &&
+		x.Guest.equal(y.Guest) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *GuestOptions) sizeWire() (n int) {
@@ -486,6 +818,176 @@ func (x *GuestOptions) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *GuestOptions) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Hostname = r.string()
+		case 18:
+			x.DomainName = r.string()
+		case 26:
+			x.ExtraHosts = append(x.ExtraHosts, r.string())
+		case 34:
+			x.Dns = append(x.Dns, r.string())
+		case 42:
+			x.DnsSearch = append(x.DnsSearch, r.string())
+		case 50:
+			x.DnsOptions = append(x.DnsOptions, r.string())
+		case 58:
+			x.Tmpfs = append(x.Tmpfs, r.string())
+		case 64:
+			x.ReadOnly = r.varint() != 0
+		case 74:
+			x.Ulimits = append(x.Ulimits, r.string())
+		case 80:
+			x.ShmSizeBytes = uint64(r.varint())
+		case 88:
+			x.Init = r.varint() != 0
+		case 98:
+			x.Groups = append(x.Groups, r.string())
+		case 106:
+			x.Sysctls = append(x.Sysctls, r.string())
+		case 114:
+			x.CapDrop = append(x.CapDrop, r.string())
+		case 122:
+			x.CapAdd = append(x.CapAdd, r.string())
+		case 128:
+			x.NoNewPrivileges = r.varint() != 0
+		case 136:
+			x.PidsLimit = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *GuestOptions) shallow() *GuestOptions {
+	if x == nil {
+		return nil
+	}
+	return &GuestOptions{
+		Hostname:        x.Hostname,
+		DomainName:      x.DomainName,
+		ExtraHosts:      cloneList(x.ExtraHosts),
+		Dns:             cloneList(x.Dns),
+		DnsSearch:       cloneList(x.DnsSearch),
+		DnsOptions:      cloneList(x.DnsOptions),
+		Tmpfs:           cloneList(x.Tmpfs),
+		ReadOnly:        x.ReadOnly,
+		Ulimits:         cloneList(x.Ulimits),
+		ShmSizeBytes:    x.ShmSizeBytes,
+		Init:            x.Init,
+		Groups:          cloneList(x.Groups),
+		Sysctls:         cloneList(x.Sysctls),
+		CapDrop:         cloneList(x.CapDrop),
+		CapAdd:          cloneList(x.CapAdd),
+		NoNewPrivileges: x.NoNewPrivileges,
+		PidsLimit:       x.PidsLimit,
+		unknownFields:   cloneList(x.unknownFields),
+	}
+}
+
+func (x *GuestOptions) clone() *GuestOptions {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *GuestOptions) equal(y *GuestOptions) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.ExtraHosts) != len(y.ExtraHosts) {
+		return false
+	}
+	for i, v := range x.ExtraHosts {
+		if !(v == y.ExtraHosts[i]) {
+			return false
+		}
+	}
+	if len(x.Dns) != len(y.Dns) {
+		return false
+	}
+	for i, v := range x.Dns {
+		if !(v == y.Dns[i]) {
+			return false
+		}
+	}
+	if len(x.DnsSearch) != len(y.DnsSearch) {
+		return false
+	}
+	for i, v := range x.DnsSearch {
+		if !(v == y.DnsSearch[i]) {
+			return false
+		}
+	}
+	if len(x.DnsOptions) != len(y.DnsOptions) {
+		return false
+	}
+	for i, v := range x.DnsOptions {
+		if !(v == y.DnsOptions[i]) {
+			return false
+		}
+	}
+	if len(x.Tmpfs) != len(y.Tmpfs) {
+		return false
+	}
+	for i, v := range x.Tmpfs {
+		if !(v == y.Tmpfs[i]) {
+			return false
+		}
+	}
+	if len(x.Ulimits) != len(y.Ulimits) {
+		return false
+	}
+	for i, v := range x.Ulimits {
+		if !(v == y.Ulimits[i]) {
+			return false
+		}
+	}
+	if len(x.Groups) != len(y.Groups) {
+		return false
+	}
+	for i, v := range x.Groups {
+		if !(v == y.Groups[i]) {
+			return false
+		}
+	}
+	if len(x.Sysctls) != len(y.Sysctls) {
+		return false
+	}
+	for i, v := range x.Sysctls {
+		if !(v == y.Sysctls[i]) {
+			return false
+		}
+	}
+	if len(x.CapDrop) != len(y.CapDrop) {
+		return false
+	}
+	for i, v := range x.CapDrop {
+		if !(v == y.CapDrop[i]) {
+			return false
+		}
+	}
+	if len(x.CapAdd) != len(y.CapAdd) {
+		return false
+	}
+	for i, v := range x.CapAdd {
+		if !(v == y.CapAdd[i]) {
+			return false
+		}
+	}
+	return x.Hostname == y.Hostname &&
+		x.DomainName == y.DomainName &&
+		x.ReadOnly == y.ReadOnly &&
+		x.ShmSizeBytes == y.ShmSizeBytes &&
+		x.Init == y.Init &&
+		x.NoNewPrivileges == y.NoNewPrivileges &&
+		x.PidsLimit == y.PidsLimit &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *MountedFiles) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -518,6 +1020,48 @@ func (x *MountedFiles) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *MountedFiles) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Source == nil)
+			x.Source = readInto(new(Artifact), r.nested())
+		case 18:
+			x.MountPoint = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MountedFiles) shallow() *MountedFiles {
+	if x == nil {
+		return nil
+	}
+	return &MountedFiles{
+		Source:        x.Source,
+		MountPoint:    x.MountPoint,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *MountedFiles) clone() *MountedFiles {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Source = x.Source.clone()
+	return x
+}
+
+func (x *MountedFiles) equal(y *MountedFiles) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Source.equal(y.Source) &&
+		x.MountPoint == y.MountPoint &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Disk) sizeWire() (n int) {
@@ -579,6 +1123,62 @@ func (x *Disk) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Disk) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			r.require(x.Source == nil)
+			x.Source = readInto(new(Artifact), r.nested())
+		case 24:
+			x.SizeMib = uint64(r.varint())
+		case 32:
+			x.ReadOnly = r.varint() != 0
+		case 1202:
+			r.require(x.Limit == nil)
+			x.Limit = readInto(new(DiskLimit), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Disk) shallow() *Disk {
+	if x == nil {
+		return nil
+	}
+	return &Disk{
+		Name:          x.Name,
+		Source:        x.Source,
+		SizeMib:       x.SizeMib,
+		ReadOnly:      x.ReadOnly,
+		Limit:         x.Limit,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Disk) clone() *Disk {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Source = x.Source.clone()
+	x.Limit = x.Limit.clone()
+	return x
+}
+
+func (x *Disk) equal(y *Disk) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Source.equal(y.Source) &&
+		x.SizeMib == y.SizeMib &&
+		x.ReadOnly == y.ReadOnly &&
+		x.Limit.equal(y.Limit) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Process) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -616,6 +1216,54 @@ func (x *Process) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Process) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Argv = append(x.Argv, r.string())
+		case 18:
+			r.mapEntry(&x.Env)
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Process) shallow() *Process {
+	if x == nil {
+		return nil
+	}
+	return &Process{
+		Argv:          cloneList(x.Argv),
+		Env:           x.Env,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Process) clone() *Process {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Env = cloneMap(x.Env)
+	return x
+}
+
+func (x *Process) equal(y *Process) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Argv) != len(y.Argv) {
+		return false
+	}
+	for i, v := range x.Argv {
+		if !(v == y.Argv[i]) {
+			return false
+		}
+	}
+	return equalMap(x.Env, y.Env) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Nixos) sizeWire() (n int) {
@@ -710,6 +1358,119 @@ func (x *Nixos) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Nixos) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Networks = append(x.Networks, readInto(new(Network), r.nested()))
+		case 18:
+			x.Volumes = append(x.Volumes, readInto(new(Volume), r.nested()))
+		case 26:
+			x.Shares = append(x.Shares, readInto(new(Share), r.nested()))
+		case 34:
+			x.Modules = append(x.Modules, readInto(new(NixosModule), r.nested()))
+		case 42:
+			x.FlakeModules = append(x.FlakeModules, r.string())
+		case 50:
+			r.require(x.Kernel == nil)
+			x.Kernel = readInto(new(Kernel), r.nested())
+		case 58:
+			x.Init = r.string()
+		case 64:
+			x.VsockCid = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Nixos) shallow() *Nixos {
+	if x == nil {
+		return nil
+	}
+	return &Nixos{
+		Networks:      cloneList(x.Networks),
+		Volumes:       cloneList(x.Volumes),
+		Shares:        cloneList(x.Shares),
+		Modules:       cloneList(x.Modules),
+		FlakeModules:  cloneList(x.FlakeModules),
+		Kernel:        x.Kernel,
+		Init:          x.Init,
+		VsockCid:      x.VsockCid,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Nixos) clone() *Nixos {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Networks {
+		x.Networks[i] = v.clone()
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	for i, v := range x.Shares {
+		x.Shares[i] = v.clone()
+	}
+	for i, v := range x.Modules {
+		x.Modules[i] = v.clone()
+	}
+	x.Kernel = x.Kernel.clone()
+	return x
+}
+
+func (x *Nixos) equal(y *Nixos) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Networks) != len(y.Networks) {
+		return false
+	}
+	for i, v := range x.Networks {
+		if !(v.equal(y.Networks[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Shares) != len(y.Shares) {
+		return false
+	}
+	for i, v := range x.Shares {
+		if !(v.equal(y.Shares[i])) {
+			return false
+		}
+	}
+	if len(x.Modules) != len(y.Modules) {
+		return false
+	}
+	for i, v := range x.Modules {
+		if !(v.equal(y.Modules[i])) {
+			return false
+		}
+	}
+	if len(x.FlakeModules) != len(y.FlakeModules) {
+		return false
+	}
+	for i, v := range x.FlakeModules {
+		if !(v == y.FlakeModules[i]) {
+			return false
+		}
+	}
+	return x.Kernel.equal(y.Kernel) &&
+		x.Init == y.Init &&
+		x.VsockCid == y.VsockCid &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Network) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -746,6 +1507,65 @@ func (x *Network) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 18)
 	}
 	return i
+}
+
+func (x *Network) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Kind == nil)
+			x.Kind = &Network_Tap{readInto(new(Tap), r.nested())}
+		case 18:
+			r.require(x.Kind == nil)
+			x.Kind = &Network_User{readInto(new(UserNetwork), r.nested())}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Network) shallow() *Network {
+	if x == nil {
+		return nil
+	}
+	return &Network{
+		Kind:          x.Kind,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Network) clone() *Network {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	switch o := x.Kind.(type) {
+	case *Network_Tap:
+		x.Kind = &Network_Tap{o.Tap.clone()}
+	case *Network_User:
+		x.Kind = &Network_User{o.User.clone()}
+	}
+	return x
+}
+
+func (x *Network) equal(y *Network) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Kind.(type) {
+	case *Network_Tap:
+		if p, ok := y.Kind.(*Network_Tap); !ok || !(o.Tap.equal(p.Tap)) {
+			return false
+		}
+	case *Network_User:
+		if p, ok := y.Kind.(*Network_User); !ok || !(o.User.equal(p.User)) {
+			return false
+		}
+	default:
+		if y.Kind != nil {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Tap) sizeWire() (n int) {
@@ -785,6 +1605,50 @@ func (x *Tap) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Tap) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Id = r.string()
+		case 18:
+			x.Bridge = r.string()
+		case 26:
+			x.Mac = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Tap) shallow() *Tap {
+	if x == nil {
+		return nil
+	}
+	return &Tap{
+		Id:            x.Id,
+		Bridge:        x.Bridge,
+		Mac:           x.Mac,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Tap) clone() *Tap {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Tap) equal(y *Tap) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.Bridge == y.Bridge &&
+		x.Mac == y.Mac &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *UserNetwork) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -806,6 +1670,42 @@ func (x *UserNetwork) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *UserNetwork) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Mac = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *UserNetwork) shallow() *UserNetwork {
+	if x == nil {
+		return nil
+	}
+	return &UserNetwork{
+		Mac:           x.Mac,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *UserNetwork) clone() *UserNetwork {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *UserNetwork) equal(y *UserNetwork) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Mac == y.Mac &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Volume) sizeWire() (n int) {
@@ -846,6 +1746,65 @@ func (x *Volume) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Volume) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Kind == nil)
+			x.Kind = &Volume_Root{readInto(new(RootVolume), r.nested())}
+		case 18:
+			r.require(x.Kind == nil)
+			x.Kind = &Volume_Data{readInto(new(DataVolume), r.nested())}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Volume) shallow() *Volume {
+	if x == nil {
+		return nil
+	}
+	return &Volume{
+		Kind:          x.Kind,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Volume) clone() *Volume {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	switch o := x.Kind.(type) {
+	case *Volume_Root:
+		x.Kind = &Volume_Root{o.Root.clone()}
+	case *Volume_Data:
+		x.Kind = &Volume_Data{o.Data.clone()}
+	}
+	return x
+}
+
+func (x *Volume) equal(y *Volume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Kind.(type) {
+	case *Volume_Root:
+		if p, ok := y.Kind.(*Volume_Root); !ok || !(o.Root.equal(p.Root)) {
+			return false
+		}
+	case *Volume_Data:
+		if p, ok := y.Kind.(*Volume_Data); !ok || !(o.Data.equal(p.Data)) {
+			return false
+		}
+	default:
+		if y.Kind != nil {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RootVolume) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -867,6 +1826,42 @@ func (x *RootVolume) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *RootVolume) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.SizeMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RootVolume) shallow() *RootVolume {
+	if x == nil {
+		return nil
+	}
+	return &RootVolume{
+		SizeMib:       x.SizeMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RootVolume) clone() *RootVolume {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RootVolume) equal(y *RootVolume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.SizeMib == y.SizeMib &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *DataVolume) sizeWire() (n int) {
@@ -911,6 +1906,54 @@ func (x *DataVolume) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *DataVolume) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Path = r.string()
+		case 16:
+			x.SizeMib = uint64(r.varint())
+		case 24:
+			x.ReadOnly = r.varint() != 0
+		case 34:
+			x.MountPoint = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DataVolume) shallow() *DataVolume {
+	if x == nil {
+		return nil
+	}
+	return &DataVolume{
+		Path:          x.Path,
+		SizeMib:       x.SizeMib,
+		ReadOnly:      x.ReadOnly,
+		MountPoint:    x.MountPoint,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DataVolume) clone() *DataVolume {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DataVolume) equal(y *DataVolume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Path == y.Path &&
+		x.SizeMib == y.SizeMib &&
+		x.ReadOnly == y.ReadOnly &&
+		x.MountPoint == y.MountPoint &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Share) sizeWire() (n int) {
@@ -964,6 +2007,58 @@ func (x *Share) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Share) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Tag = r.string()
+		case 18:
+			x.Source = r.string()
+		case 26:
+			x.MountPoint = r.string()
+		case 32:
+			x.ReadOnly = r.varint() != 0
+		case 482:
+			x.User = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Share) shallow() *Share {
+	if x == nil {
+		return nil
+	}
+	return &Share{
+		Tag:           x.Tag,
+		Source:        x.Source,
+		MountPoint:    x.MountPoint,
+		ReadOnly:      x.ReadOnly,
+		User:          x.User,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Share) clone() *Share {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Share) equal(y *Share) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Tag == y.Tag &&
+		x.Source == y.Source &&
+		x.MountPoint == y.MountPoint &&
+		x.ReadOnly == y.ReadOnly &&
+		x.User == y.User &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *NixosModule) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1003,6 +2098,74 @@ func (x *NixosModule) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *NixosModule) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Source == nil)
+			x.Source = &NixosModule_Inline{r.string()}
+		case 18:
+			r.require(x.Source == nil)
+			x.Source = &NixosModule_File{readInto(new(Artifact), r.nested())}
+		case 26:
+			r.require(x.Source == nil)
+			x.Source = &NixosModule_FlakePart{r.string()}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *NixosModule) shallow() *NixosModule {
+	if x == nil {
+		return nil
+	}
+	return &NixosModule{
+		Source:        x.Source,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *NixosModule) clone() *NixosModule {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	switch o := x.Source.(type) {
+	case *NixosModule_Inline:
+		x.Source = &NixosModule_Inline{o.Inline}
+	case *NixosModule_File:
+		x.Source = &NixosModule_File{o.File.clone()}
+	case *NixosModule_FlakePart:
+		x.Source = &NixosModule_FlakePart{o.FlakePart}
+	}
+	return x
+}
+
+func (x *NixosModule) equal(y *NixosModule) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Source.(type) {
+	case *NixosModule_Inline:
+		if p, ok := y.Source.(*NixosModule_Inline); !ok || !(o.Inline == p.Inline) {
+			return false
+		}
+	case *NixosModule_File:
+		if p, ok := y.Source.(*NixosModule_File); !ok || !(o.File.equal(p.File)) {
+			return false
+		}
+	case *NixosModule_FlakePart:
+		if p, ok := y.Source.(*NixosModule_FlakePart); !ok || !(o.FlakePart == p.FlakePart) {
+			return false
+		}
+	default:
+		if y.Source != nil {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Kernel) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1031,6 +2194,53 @@ func (x *Kernel) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Kernel) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Package = r.string()
+		case 18:
+			x.Params = append(x.Params, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Kernel) shallow() *Kernel {
+	if x == nil {
+		return nil
+	}
+	return &Kernel{
+		Package:       x.Package,
+		Params:        cloneList(x.Params),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Kernel) clone() *Kernel {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Kernel) equal(y *Kernel) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Params) != len(y.Params) {
+		return false
+	}
+	for i, v := range x.Params {
+		if !(v == y.Params[i]) {
+			return false
+		}
+	}
+	return x.Package == y.Package &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Flake) sizeWire() (n int) {
@@ -1099,6 +2309,88 @@ func (x *Flake) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 26)
 	}
 	return i
+}
+
+func (x *Flake) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.From == nil)
+			x.From = &Flake_Ref{r.string()}
+		case 18:
+			r.require(x.From == nil)
+			x.From = &Flake_Packed{readInto(new(Artifact), r.nested())}
+		case 34:
+			r.require(x.From == nil)
+			x.From = &Flake_Closure{readInto(new(Artifact), r.nested())}
+		case 26:
+			x.Attribute = r.string()
+		case 42:
+			x.StorePath = r.string()
+		case 50:
+			r.require(x.Config == nil)
+			x.Config = readInto(new(MicrovmConfig), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Flake) shallow() *Flake {
+	if x == nil {
+		return nil
+	}
+	return &Flake{
+		Attribute:     x.Attribute,
+		StorePath:     x.StorePath,
+		Config:        x.Config,
+		From:          x.From,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Flake) clone() *Flake {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Config = x.Config.clone()
+	switch o := x.From.(type) {
+	case *Flake_Ref:
+		x.From = &Flake_Ref{o.Ref}
+	case *Flake_Packed:
+		x.From = &Flake_Packed{o.Packed.clone()}
+	case *Flake_Closure:
+		x.From = &Flake_Closure{o.Closure.clone()}
+	}
+	return x
+}
+
+func (x *Flake) equal(y *Flake) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.From.(type) {
+	case *Flake_Ref:
+		if p, ok := y.From.(*Flake_Ref); !ok || !(o.Ref == p.Ref) {
+			return false
+		}
+	case *Flake_Packed:
+		if p, ok := y.From.(*Flake_Packed); !ok || !(o.Packed.equal(p.Packed)) {
+			return false
+		}
+	case *Flake_Closure:
+		if p, ok := y.From.(*Flake_Closure); !ok || !(o.Closure.equal(p.Closure)) {
+			return false
+		}
+	default:
+		if y.From != nil {
+			return false
+		}
+	}
+	return x.Attribute == y.Attribute &&
+		x.StorePath == y.StorePath &&
+		x.Config.equal(y.Config) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *MicrovmConfig) sizeWire() (n int) {
@@ -1230,6 +2522,160 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *MicrovmConfig) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 16:
+			x.Vcpus = uint32(r.varint())
+		case 24:
+			x.MemoryMib = uint64(r.varint())
+		case 32:
+			x.DiskMib = uint64(r.varint())
+		case 42:
+			x.HostPaths = append(x.HostPaths, r.string())
+		case 50:
+			x.HostInterfaces = append(x.HostInterfaces, r.string())
+		case 58:
+			x.PciDevices = append(x.PciDevices, r.string())
+		case 160:
+			x.Stateless = r.varint() != 0
+		case 66:
+			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
+		case 74:
+			x.HostVolumes = append(x.HostVolumes, r.string())
+		case 80:
+			x.HasInterfaces = r.varint() != 0
+		case 90:
+			x.HostLinks = append(x.HostLinks, r.string())
+		case 96:
+			x.NeedsBridgeHelper = r.varint() != 0
+		case 106:
+			x.Volumes = append(x.Volumes, readInto(new(MicrovmVolume), r.nested()))
+		case 114:
+			x.OtherStorage = append(x.OtherStorage, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MicrovmConfig) shallow() *MicrovmConfig {
+	if x == nil {
+		return nil
+	}
+	return &MicrovmConfig{
+		Hypervisor:        x.Hypervisor,
+		Vcpus:             x.Vcpus,
+		MemoryMib:         x.MemoryMib,
+		DiskMib:           x.DiskMib,
+		HostPaths:         cloneList(x.HostPaths),
+		HostInterfaces:    cloneList(x.HostInterfaces),
+		PciDevices:        cloneList(x.PciDevices),
+		Ports:             cloneList(x.Ports),
+		HostVolumes:       cloneList(x.HostVolumes),
+		HasInterfaces:     x.HasInterfaces,
+		HostLinks:         cloneList(x.HostLinks),
+		NeedsBridgeHelper: x.NeedsBridgeHelper,
+		Volumes:           cloneList(x.Volumes),
+		OtherStorage:      cloneList(x.OtherStorage),
+		Stateless:         x.Stateless,
+		unknownFields:     cloneList(x.unknownFields),
+	}
+}
+
+func (x *MicrovmConfig) clone() *MicrovmConfig {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Ports {
+		x.Ports[i] = v.clone()
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	return x
+}
+
+func (x *MicrovmConfig) equal(y *MicrovmConfig) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.HostPaths) != len(y.HostPaths) {
+		return false
+	}
+	for i, v := range x.HostPaths {
+		if !(v == y.HostPaths[i]) {
+			return false
+		}
+	}
+	if len(x.HostInterfaces) != len(y.HostInterfaces) {
+		return false
+	}
+	for i, v := range x.HostInterfaces {
+		if !(v == y.HostInterfaces[i]) {
+			return false
+		}
+	}
+	if len(x.PciDevices) != len(y.PciDevices) {
+		return false
+	}
+	for i, v := range x.PciDevices {
+		if !(v == y.PciDevices[i]) {
+			return false
+		}
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.equal(y.Ports[i])) {
+			return false
+		}
+	}
+	if len(x.HostVolumes) != len(y.HostVolumes) {
+		return false
+	}
+	for i, v := range x.HostVolumes {
+		if !(v == y.HostVolumes[i]) {
+			return false
+		}
+	}
+	if len(x.HostLinks) != len(y.HostLinks) {
+		return false
+	}
+	for i, v := range x.HostLinks {
+		if !(v == y.HostLinks[i]) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.OtherStorage) != len(y.OtherStorage) {
+		return false
+	}
+	for i, v := range x.OtherStorage {
+		if !(v == y.OtherStorage[i]) {
+			return false
+		}
+	}
+	return x.Hypervisor == y.Hypervisor &&
+		x.Vcpus == y.Vcpus &&
+		x.MemoryMib == y.MemoryMib &&
+		x.DiskMib == y.DiskMib &&
+		x.HasInterfaces == y.HasInterfaces &&
+		x.NeedsBridgeHelper == y.NeedsBridgeHelper &&
+		x.Stateless == y.Stateless &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *MicrovmVolume) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1258,6 +2704,46 @@ func (x *MicrovmVolume) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *MicrovmVolume) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Image = r.string()
+		case 16:
+			x.SizeMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MicrovmVolume) shallow() *MicrovmVolume {
+	if x == nil {
+		return nil
+	}
+	return &MicrovmVolume{
+		Image:         x.Image,
+		SizeMib:       x.SizeMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *MicrovmVolume) clone() *MicrovmVolume {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *MicrovmVolume) equal(y *MicrovmVolume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Image == y.Image &&
+		x.SizeMib == y.SizeMib &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VMSpec) sizeWire() (n int) {
@@ -1542,6 +3028,246 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VMSpec) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 16:
+			x.Vcpus = uint32(r.varint())
+		case 24:
+			x.MemoryMib = uint64(r.varint())
+		case 34:
+			r.require(x.Source == nil)
+			x.Source = &VMSpec_Image{readInto(new(Image), r.nested())}
+		case 42:
+			r.require(x.Source == nil)
+			x.Source = &VMSpec_Process{readInto(new(Process), r.nested())}
+		case 106:
+			r.require(x.Source == nil)
+			x.Source = &VMSpec_Nixos{readInto(new(Nixos), r.nested())}
+		case 114:
+			r.require(x.Source == nil)
+			x.Source = &VMSpec_Flake{readInto(new(Flake), r.nested())}
+		case 2002:
+			r.require(x.Source == nil)
+			x.Source = &VMSpec_Container{readInto(new(ContainerImage), r.nested())}
+		case 48:
+			x.Restart = RestartPolicy(r.varint())
+		case 56:
+			x.OnHostLoss = OnHostLoss(r.varint())
+		case 66:
+			r.mapEntry(&x.Labels)
+		case 74:
+			r.mapEntry(&x.Require)
+		case 80:
+			x.LeaseMs = uint32(r.varint())
+		case 88:
+			x.StopGraceMs = uint32(r.varint())
+		case 96:
+			x.Priority = int32(r.varint())
+		case 120:
+			x.OnUpdate = OnUpdate(r.varint())
+		case 128:
+			x.Prebuild = uint32(r.varint())
+		case 482:
+			r.require(x.Health == nil)
+			x.Health = readInto(new(Health), r.nested())
+		case 642:
+			x.Networks = append(x.Networks, readInto(new(Interface), r.nested()))
+		case 722:
+			x.Devices = append(x.Devices, readInto(new(DeviceRequest), r.nested()))
+		case 962:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeMount), r.nested()))
+		case 1360:
+			x.Machine = Machine(r.varint())
+		case 1440:
+			x.Template = TemplateUse(r.varint())
+		case 1522:
+			x.Shares = append(x.Shares, readInto(new(Share), r.nested()))
+		case 2080:
+			x.DeleteAfterEnd = r.varint() != 0
+		case 3040:
+			x.Copies = uint32(r.varint())
+		case 3280:
+			x.MaxRestarts = uint32(r.varint())
+		case 3360:
+			x.CpuShares = uint32(r.varint())
+		case 5522:
+			x.Secrets = append(x.Secrets, readInto(new(SecretMount), r.nested()))
+		case 5682:
+			x.Service = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VMSpec) shallow() *VMSpec {
+	if x == nil {
+		return nil
+	}
+	return &VMSpec{
+		Hypervisor:     x.Hypervisor,
+		Vcpus:          x.Vcpus,
+		MemoryMib:      x.MemoryMib,
+		Restart:        x.Restart,
+		OnHostLoss:     x.OnHostLoss,
+		Labels:         x.Labels,
+		Require:        x.Require,
+		LeaseMs:        x.LeaseMs,
+		StopGraceMs:    x.StopGraceMs,
+		Priority:       x.Priority,
+		OnUpdate:       x.OnUpdate,
+		Prebuild:       x.Prebuild,
+		Health:         x.Health,
+		Networks:       cloneList(x.Networks),
+		Devices:        cloneList(x.Devices),
+		Volumes:        cloneList(x.Volumes),
+		Machine:        x.Machine,
+		Template:       x.Template,
+		Shares:         cloneList(x.Shares),
+		DeleteAfterEnd: x.DeleteAfterEnd,
+		Copies:         x.Copies,
+		MaxRestarts:    x.MaxRestarts,
+		CpuShares:      x.CpuShares,
+		Secrets:        cloneList(x.Secrets),
+		Service:        x.Service,
+		Source:         x.Source,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *VMSpec) clone() *VMSpec {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Labels = cloneMap(x.Labels)
+	x.Require = cloneMap(x.Require)
+	x.Health = x.Health.clone()
+	for i, v := range x.Networks {
+		x.Networks[i] = v.clone()
+	}
+	for i, v := range x.Devices {
+		x.Devices[i] = v.clone()
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	for i, v := range x.Shares {
+		x.Shares[i] = v.clone()
+	}
+	for i, v := range x.Secrets {
+		x.Secrets[i] = v.clone()
+	}
+	switch o := x.Source.(type) {
+	case *VMSpec_Image:
+		x.Source = &VMSpec_Image{o.Image.clone()}
+	case *VMSpec_Process:
+		x.Source = &VMSpec_Process{o.Process.clone()}
+	case *VMSpec_Nixos:
+		x.Source = &VMSpec_Nixos{o.Nixos.clone()}
+	case *VMSpec_Flake:
+		x.Source = &VMSpec_Flake{o.Flake.clone()}
+	case *VMSpec_Container:
+		x.Source = &VMSpec_Container{o.Container.clone()}
+	}
+	return x
+}
+
+func (x *VMSpec) equal(y *VMSpec) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Networks) != len(y.Networks) {
+		return false
+	}
+	for i, v := range x.Networks {
+		if !(v.equal(y.Networks[i])) {
+			return false
+		}
+	}
+	if len(x.Devices) != len(y.Devices) {
+		return false
+	}
+	for i, v := range x.Devices {
+		if !(v.equal(y.Devices[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Shares) != len(y.Shares) {
+		return false
+	}
+	for i, v := range x.Shares {
+		if !(v.equal(y.Shares[i])) {
+			return false
+		}
+	}
+	if len(x.Secrets) != len(y.Secrets) {
+		return false
+	}
+	for i, v := range x.Secrets {
+		if !(v.equal(y.Secrets[i])) {
+			return false
+		}
+	}
+	switch o := x.Source.(type) {
+	case *VMSpec_Image:
+		if p, ok := y.Source.(*VMSpec_Image); !ok || !(o.Image.equal(p.Image)) {
+			return false
+		}
+	case *VMSpec_Process:
+		if p, ok := y.Source.(*VMSpec_Process); !ok || !(o.Process.equal(p.Process)) {
+			return false
+		}
+	case *VMSpec_Nixos:
+		if p, ok := y.Source.(*VMSpec_Nixos); !ok || !(o.Nixos.equal(p.Nixos)) {
+			return false
+		}
+	case *VMSpec_Flake:
+		if p, ok := y.Source.(*VMSpec_Flake); !ok || !(o.Flake.equal(p.Flake)) {
+			return false
+		}
+	case *VMSpec_Container:
+		if p, ok := y.Source.(*VMSpec_Container); !ok || !(o.Container.equal(p.Container)) {
+			return false
+		}
+	default:
+		if y.Source != nil {
+			return false
+		}
+	}
+	return x.Hypervisor == y.Hypervisor &&
+		x.Vcpus == y.Vcpus &&
+		x.MemoryMib == y.MemoryMib &&
+		x.Restart == y.Restart &&
+		x.OnHostLoss == y.OnHostLoss &&
+		equalMap(x.Labels, y.Labels) &&
+		equalMap(x.Require, y.Require) &&
+		x.LeaseMs == y.LeaseMs &&
+		x.StopGraceMs == y.StopGraceMs &&
+		x.Priority == y.Priority &&
+		x.OnUpdate == y.OnUpdate &&
+		x.Prebuild == y.Prebuild &&
+		x.Health.equal(y.Health) &&
+		x.Machine == y.Machine &&
+		x.Template == y.Template &&
+		x.DeleteAfterEnd == y.DeleteAfterEnd &&
+		x.Copies == y.Copies &&
+		x.MaxRestarts == y.MaxRestarts &&
+		x.CpuShares == y.CpuShares &&
+		x.Service == y.Service &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *SecretMount) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1600,6 +3326,62 @@ func (x *SecretMount) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SecretMount) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Secret = r.string()
+		case 18:
+			x.Path = r.string()
+		case 26:
+			x.Variable = r.string()
+		case 32:
+			x.Uid = uint32(r.varint())
+		case 40:
+			x.Gid = uint32(r.varint())
+		case 50:
+			x.Mode = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *SecretMount) shallow() *SecretMount {
+	if x == nil {
+		return nil
+	}
+	return &SecretMount{
+		Secret:        x.Secret,
+		Path:          x.Path,
+		Variable:      x.Variable,
+		Uid:           x.Uid,
+		Gid:           x.Gid,
+		Mode:          x.Mode,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *SecretMount) clone() *SecretMount {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *SecretMount) equal(y *SecretMount) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Secret == y.Secret &&
+		x.Path == y.Path &&
+		x.Variable == y.Variable &&
+		x.Uid == y.Uid &&
+		x.Gid == y.Gid &&
+		x.Mode == y.Mode &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DeviceRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1630,6 +3412,46 @@ func (x *DeviceRequest) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *DeviceRequest) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Kind = r.string()
+		case 16:
+			x.Count = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DeviceRequest) shallow() *DeviceRequest {
+	if x == nil {
+		return nil
+	}
+	return &DeviceRequest{
+		Kind:          x.Kind,
+		Count:         x.Count,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *DeviceRequest) clone() *DeviceRequest {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DeviceRequest) equal(y *DeviceRequest) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Kind == y.Kind &&
+		x.Count == y.Count &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Device) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1658,6 +3480,46 @@ func (x *Device) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Device) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		case 18:
+			x.Kind = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Device) shallow() *Device {
+	if x == nil {
+		return nil
+	}
+	return &Device{
+		Address:       x.Address,
+		Kind:          x.Kind,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Device) clone() *Device {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Device) equal(y *Device) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		x.Kind == y.Kind &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeMount) sizeWire() (n int) {
@@ -1729,6 +3591,68 @@ func (x *VolumeMount) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeMount) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Volume = r.string()
+		case 16:
+			x.ReadOnly = r.varint() != 0
+		case 26:
+			x.Disk = r.string()
+		case 1202:
+			r.require(x.Limit == nil)
+			x.Limit = readInto(new(DiskLimit), r.nested())
+		case 2002:
+			x.MountPoint = r.string()
+		case 3040:
+			x.Own = r.varint() != 0
+		case 3360:
+			x.NoCopy = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeMount) shallow() *VolumeMount {
+	if x == nil {
+		return nil
+	}
+	return &VolumeMount{
+		Volume:        x.Volume,
+		ReadOnly:      x.ReadOnly,
+		Disk:          x.Disk,
+		Limit:         x.Limit,
+		MountPoint:    x.MountPoint,
+		Own:           x.Own,
+		NoCopy:        x.NoCopy,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeMount) clone() *VolumeMount {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Limit = x.Limit.clone()
+	return x
+}
+
+func (x *VolumeMount) equal(y *VolumeMount) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Volume == y.Volume &&
+		x.ReadOnly == y.ReadOnly &&
+		x.Disk == y.Disk &&
+		x.Limit.equal(y.Limit) &&
+		x.MountPoint == y.MountPoint &&
+		x.Own == y.Own &&
+		x.NoCopy == y.NoCopy &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeHold) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1778,6 +3702,58 @@ func (x *VolumeHold) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *VolumeHold) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Volume = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 24:
+			x.ReadOnly = r.varint() != 0
+		case 32:
+			x.Leaving = r.varint() != 0
+		case 120:
+			x.AddedAfterGeneration = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeHold) shallow() *VolumeHold {
+	if x == nil {
+		return nil
+	}
+	return &VolumeHold{
+		Volume:               x.Volume,
+		Uid:                  x.Uid,
+		ReadOnly:             x.ReadOnly,
+		Leaving:              x.Leaving,
+		AddedAfterGeneration: x.AddedAfterGeneration,
+		unknownFields:        cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeHold) clone() *VolumeHold {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VolumeHold) equal(y *VolumeHold) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Volume == y.Volume &&
+		x.Uid == y.Uid &&
+		x.ReadOnly == y.ReadOnly &&
+		x.Leaving == y.Leaving &&
+		x.AddedAfterGeneration == y.AddedAfterGeneration &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Health) sizeWire() (n int) {
@@ -1887,6 +3863,116 @@ func (x *Health) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Health) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Probe == nil)
+			x.Probe = &Health_Process{readInto(new(ProcessProbe), r.nested())}
+		case 18:
+			r.require(x.Probe == nil)
+			x.Probe = &Health_Agent{readInto(new(AgentProbe), r.nested())}
+		case 26:
+			r.require(x.Probe == nil)
+			x.Probe = &Health_Tcp{readInto(new(TCPProbe), r.nested())}
+		case 34:
+			r.require(x.Probe == nil)
+			x.Probe = &Health_Http{readInto(new(HTTPProbe), r.nested())}
+		case 4002:
+			r.require(x.Probe == nil)
+			x.Probe = &Health_Command{readInto(new(CommandProbe), r.nested())}
+		case 80:
+			x.StartPeriodMs = uint32(r.varint())
+		case 88:
+			x.IntervalMs = uint32(r.varint())
+		case 96:
+			x.TimeoutMs = uint32(r.varint())
+		case 104:
+			x.HealthyThreshold = uint32(r.varint())
+		case 112:
+			x.UnhealthyThreshold = uint32(r.varint())
+		case 4008:
+			x.StartIntervalMs = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Health) shallow() *Health {
+	if x == nil {
+		return nil
+	}
+	return &Health{
+		StartPeriodMs:      x.StartPeriodMs,
+		IntervalMs:         x.IntervalMs,
+		TimeoutMs:          x.TimeoutMs,
+		HealthyThreshold:   x.HealthyThreshold,
+		UnhealthyThreshold: x.UnhealthyThreshold,
+		StartIntervalMs:    x.StartIntervalMs,
+		Probe:              x.Probe,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *Health) clone() *Health {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	switch o := x.Probe.(type) {
+	case *Health_Process:
+		x.Probe = &Health_Process{o.Process.clone()}
+	case *Health_Agent:
+		x.Probe = &Health_Agent{o.Agent.clone()}
+	case *Health_Tcp:
+		x.Probe = &Health_Tcp{o.Tcp.clone()}
+	case *Health_Http:
+		x.Probe = &Health_Http{o.Http.clone()}
+	case *Health_Command:
+		x.Probe = &Health_Command{o.Command.clone()}
+	}
+	return x
+}
+
+func (x *Health) equal(y *Health) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Probe.(type) {
+	case *Health_Process:
+		if p, ok := y.Probe.(*Health_Process); !ok || !(o.Process.equal(p.Process)) {
+			return false
+		}
+	case *Health_Agent:
+		if p, ok := y.Probe.(*Health_Agent); !ok || !(o.Agent.equal(p.Agent)) {
+			return false
+		}
+	case *Health_Tcp:
+		if p, ok := y.Probe.(*Health_Tcp); !ok || !(o.Tcp.equal(p.Tcp)) {
+			return false
+		}
+	case *Health_Http:
+		if p, ok := y.Probe.(*Health_Http); !ok || !(o.Http.equal(p.Http)) {
+			return false
+		}
+	case *Health_Command:
+		if p, ok := y.Probe.(*Health_Command); !ok || !(o.Command.equal(p.Command)) {
+			return false
+		}
+	default:
+		if y.Probe != nil {
+			return false
+		}
+	}
+	return x.StartPeriodMs == y.StartPeriodMs &&
+		x.IntervalMs == y.IntervalMs &&
+		x.TimeoutMs == y.TimeoutMs &&
+		x.HealthyThreshold == y.HealthyThreshold &&
+		x.UnhealthyThreshold == y.UnhealthyThreshold &&
+		x.StartIntervalMs == y.StartIntervalMs &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ProcessProbe) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1903,6 +3989,38 @@ func (x *ProcessProbe) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ProcessProbe) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ProcessProbe) shallow() *ProcessProbe {
+	if x == nil {
+		return nil
+	}
+	return &ProcessProbe{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ProcessProbe) clone() *ProcessProbe {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *ProcessProbe) equal(y *ProcessProbe) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *AgentProbe) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1917,6 +4035,38 @@ func (x *AgentProbe) writeWire(b []byte, i int) int {
 	}
 	i = putBytes(b, i, x.unknownFields)
 	return i
+}
+
+func (x *AgentProbe) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *AgentProbe) shallow() *AgentProbe {
+	if x == nil {
+		return nil
+	}
+	return &AgentProbe{
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *AgentProbe) clone() *AgentProbe {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *AgentProbe) equal(y *AgentProbe) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *CommandProbe) sizeWire() (n int) {
@@ -1940,6 +4090,49 @@ func (x *CommandProbe) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *CommandProbe) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Argv = append(x.Argv, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *CommandProbe) shallow() *CommandProbe {
+	if x == nil {
+		return nil
+	}
+	return &CommandProbe{
+		Argv:          cloneList(x.Argv),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *CommandProbe) clone() *CommandProbe {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *CommandProbe) equal(y *CommandProbe) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Argv) != len(y.Argv) {
+		return false
+	}
+	for i, v := range x.Argv {
+		if !(v == y.Argv[i]) {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *TCPProbe) sizeWire() (n int) {
@@ -1970,6 +4163,46 @@ func (x *TCPProbe) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *TCPProbe) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Host = r.string()
+		case 16:
+			x.Port = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *TCPProbe) shallow() *TCPProbe {
+	if x == nil {
+		return nil
+	}
+	return &TCPProbe{
+		Host:          x.Host,
+		Port:          x.Port,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *TCPProbe) clone() *TCPProbe {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *TCPProbe) equal(y *TCPProbe) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Host == y.Host &&
+		x.Port == y.Port &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *HTTPProbe) sizeWire() (n int) {
@@ -2016,6 +4249,54 @@ func (x *HTTPProbe) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *HTTPProbe) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Host = r.string()
+		case 16:
+			x.Port = uint32(r.varint())
+		case 26:
+			x.Path = r.string()
+		case 32:
+			x.Status = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HTTPProbe) shallow() *HTTPProbe {
+	if x == nil {
+		return nil
+	}
+	return &HTTPProbe{
+		Host:          x.Host,
+		Port:          x.Port,
+		Path:          x.Path,
+		Status:        x.Status,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HTTPProbe) clone() *HTTPProbe {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *HTTPProbe) equal(y *HTTPProbe) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Host == y.Host &&
+		x.Port == y.Port &&
+		x.Path == y.Path &&
+		x.Status == y.Status &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *BootReport) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2044,6 +4325,53 @@ func (x *BootReport) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *BootReport) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.State = BootState(r.varint())
+		case 18:
+			x.FailedUnits = append(x.FailedUnits, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *BootReport) shallow() *BootReport {
+	if x == nil {
+		return nil
+	}
+	return &BootReport{
+		State:         x.State,
+		FailedUnits:   cloneList(x.FailedUnits),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *BootReport) clone() *BootReport {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *BootReport) equal(y *BootReport) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.FailedUnits) != len(y.FailedUnits) {
+		return false
+	}
+	for i, v := range x.FailedUnits {
+		if !(v == y.FailedUnits[i]) {
+			return false
+		}
+	}
+	return x.State == y.State &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Interface) sizeWire() (n int) {
@@ -2123,6 +4451,87 @@ func (x *Interface) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Interface) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 18:
+			x.Network = r.string()
+		case 26:
+			x.Address = r.string()
+		case 34:
+			x.Mac = r.string()
+		case 42:
+			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
+		case 1202:
+			r.require(x.Receive == nil)
+			x.Receive = readInto(new(Bandwidth), r.nested())
+		case 1210:
+			r.require(x.Send == nil)
+			x.Send = readInto(new(Bandwidth), r.nested())
+		case 50:
+			x.Aliases = append(x.Aliases, r.string())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Interface) shallow() *Interface {
+	if x == nil {
+		return nil
+	}
+	return &Interface{
+		Network:       x.Network,
+		Address:       x.Address,
+		Mac:           x.Mac,
+		Ports:         cloneList(x.Ports),
+		Aliases:       cloneList(x.Aliases),
+		Receive:       x.Receive,
+		Send:          x.Send,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Interface) clone() *Interface {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Ports {
+		x.Ports[i] = v.clone()
+	}
+	x.Receive = x.Receive.clone()
+	x.Send = x.Send.clone()
+	return x
+}
+
+func (x *Interface) equal(y *Interface) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.equal(y.Ports[i])) {
+			return false
+		}
+	}
+	if len(x.Aliases) != len(y.Aliases) {
+		return false
+	}
+	for i, v := range x.Aliases {
+		if !(v == y.Aliases[i]) {
+			return false
+		}
+	}
+	return x.Network == y.Network &&
+		x.Address == y.Address &&
+		x.Mac == y.Mac &&
+		x.Receive.equal(y.Receive) &&
+		x.Send.equal(y.Send) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Bandwidth) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2153,6 +4562,46 @@ func (x *Bandwidth) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Bandwidth) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.BytesPerSecond = uint64(r.varint())
+		case 16:
+			x.BurstBytes = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Bandwidth) shallow() *Bandwidth {
+	if x == nil {
+		return nil
+	}
+	return &Bandwidth{
+		BytesPerSecond: x.BytesPerSecond,
+		BurstBytes:     x.BurstBytes,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *Bandwidth) clone() *Bandwidth {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Bandwidth) equal(y *Bandwidth) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.BytesPerSecond == y.BytesPerSecond &&
+		x.BurstBytes == y.BurstBytes &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *DiskLimit) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2181,6 +4630,46 @@ func (x *DiskLimit) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *DiskLimit) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.BytesPerSecond = uint64(r.varint())
+		case 16:
+			x.OpsPerSecond = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *DiskLimit) shallow() *DiskLimit {
+	if x == nil {
+		return nil
+	}
+	return &DiskLimit{
+		BytesPerSecond: x.BytesPerSecond,
+		OpsPerSecond:   x.OpsPerSecond,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *DiskLimit) clone() *DiskLimit {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *DiskLimit) equal(y *DiskLimit) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.BytesPerSecond == y.BytesPerSecond &&
+		x.OpsPerSecond == y.OpsPerSecond &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *PortForward) sizeWire() (n int) {
@@ -2234,6 +4723,58 @@ func (x *PortForward) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *PortForward) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Address = r.string()
+		case 16:
+			x.HostPort = uint32(r.varint())
+		case 24:
+			x.GuestPort = uint32(r.varint())
+		case 32:
+			x.Protocol = Protocol(r.varint())
+		case 40:
+			x.Count = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PortForward) shallow() *PortForward {
+	if x == nil {
+		return nil
+	}
+	return &PortForward{
+		Address:       x.Address,
+		HostPort:      x.HostPort,
+		GuestPort:     x.GuestPort,
+		Protocol:      x.Protocol,
+		Count:         x.Count,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PortForward) clone() *PortForward {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *PortForward) equal(y *PortForward) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Address == y.Address &&
+		x.HostPort == y.HostPort &&
+		x.GuestPort == y.GuestPort &&
+		x.Protocol == y.Protocol &&
+		x.Count == y.Count &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PortConflict) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2285,6 +4826,58 @@ func (x *PortConflict) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *PortConflict) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.VmUid = r.string()
+		case 16:
+			x.Port = uint32(r.varint())
+		case 24:
+			x.Protocol = Protocol(r.varint())
+		case 34:
+			x.Program = r.string()
+		case 42:
+			x.Node = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PortConflict) shallow() *PortConflict {
+	if x == nil {
+		return nil
+	}
+	return &PortConflict{
+		VmUid:         x.VmUid,
+		Port:          x.Port,
+		Protocol:      x.Protocol,
+		Program:       x.Program,
+		Node:          x.Node,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PortConflict) clone() *PortConflict {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *PortConflict) equal(y *PortConflict) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.VmUid == y.VmUid &&
+		x.Port == y.Port &&
+		x.Protocol == y.Protocol &&
+		x.Program == y.Program &&
+		x.Node == y.Node &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *HostPort) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2313,6 +4906,46 @@ func (x *HostPort) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *HostPort) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Port = uint32(r.varint())
+		case 16:
+			x.Protocol = Protocol(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostPort) shallow() *HostPort {
+	if x == nil {
+		return nil
+	}
+	return &HostPort{
+		Port:          x.Port,
+		Protocol:      x.Protocol,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostPort) clone() *HostPort {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *HostPort) equal(y *HostPort) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Port == y.Port &&
+		x.Protocol == y.Protocol &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Attachment) sizeWire() (n int) {
@@ -2387,6 +5020,70 @@ func (x *Attachment) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Attachment) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Network = r.string()
+		case 18:
+			x.Address = r.string()
+		case 26:
+			x.Mac = r.string()
+		case 32:
+			x.FixedAddress = r.varint() != 0
+		case 40:
+			x.FixedMac = r.varint() != 0
+		case 50:
+			x.Address6 = r.string()
+		case 58:
+			x.ServiceAddress = r.string()
+		case 66:
+			x.ServiceAddress6 = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Attachment) shallow() *Attachment {
+	if x == nil {
+		return nil
+	}
+	return &Attachment{
+		Network:         x.Network,
+		Address:         x.Address,
+		Mac:             x.Mac,
+		FixedAddress:    x.FixedAddress,
+		FixedMac:        x.FixedMac,
+		Address6:        x.Address6,
+		ServiceAddress:  x.ServiceAddress,
+		ServiceAddress6: x.ServiceAddress6,
+		unknownFields:   cloneList(x.unknownFields),
+	}
+}
+
+func (x *Attachment) clone() *Attachment {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Attachment) equal(y *Attachment) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Network == y.Network &&
+		x.Address == y.Address &&
+		x.Mac == y.Mac &&
+		x.FixedAddress == y.FixedAddress &&
+		x.FixedMac == y.FixedMac &&
+		x.Address6 == y.Address6 &&
+		x.ServiceAddress == y.ServiceAddress &&
+		x.ServiceAddress6 == y.ServiceAddress6 &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Pins) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2440,6 +5137,60 @@ func (x *Pins) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Pins) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Nixpkgs = r.string()
+		case 18:
+			x.FlakeParts = r.string()
+		case 26:
+			x.Microvm = r.string()
+		case 34:
+			x.Modules = r.string()
+		case 42:
+			r.require(x.Lock == nil)
+			x.Lock = readInto(new(Artifact), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Pins) shallow() *Pins {
+	if x == nil {
+		return nil
+	}
+	return &Pins{
+		Nixpkgs:       x.Nixpkgs,
+		FlakeParts:    x.FlakeParts,
+		Microvm:       x.Microvm,
+		Modules:       x.Modules,
+		Lock:          x.Lock,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Pins) clone() *Pins {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Lock = x.Lock.clone()
+	return x
+}
+
+func (x *Pins) equal(y *Pins) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Nixpkgs == y.Nixpkgs &&
+		x.FlakeParts == y.FlakeParts &&
+		x.Microvm == y.Microvm &&
+		x.Modules == y.Modules &&
+		x.Lock.equal(y.Lock) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Runner) sizeWire() (n int) {
@@ -2529,6 +5280,83 @@ func (x *Runner) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Runner) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.StorePath = r.string()
+		case 16:
+			x.ClosureBytes = uint64(r.varint())
+		case 24:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 34:
+			x.Locked = r.string()
+		case 42:
+			for r := r.nested(); len(r.b) > 0; {
+				x.Nodes = append(x.Nodes, uint64(r.varint()))
+			}
+		case 58:
+			x.Stays = r.string()
+		case 66:
+			x.Packages = r.string()
+		case 72:
+			x.SharesHost = r.varint() != 0
+		case 80:
+			x.NeedsKvm = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Runner) shallow() *Runner {
+	if x == nil {
+		return nil
+	}
+	return &Runner{
+		StorePath:     x.StorePath,
+		ClosureBytes:  x.ClosureBytes,
+		Hypervisor:    x.Hypervisor,
+		Locked:        x.Locked,
+		Nodes:         cloneList(x.Nodes),
+		Stays:         x.Stays,
+		Packages:      x.Packages,
+		SharesHost:    x.SharesHost,
+		NeedsKvm:      x.NeedsKvm,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Runner) clone() *Runner {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Runner) equal(y *Runner) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Nodes) != len(y.Nodes) {
+		return false
+	}
+	for i, v := range x.Nodes {
+		if !(v == y.Nodes[i]) {
+			return false
+		}
+	}
+	return x.StorePath == y.StorePath &&
+		x.ClosureBytes == y.ClosureBytes &&
+		x.Hypervisor == y.Hypervisor &&
+		x.Locked == y.Locked &&
+		x.Stays == y.Stays &&
+		x.Packages == y.Packages &&
+		x.SharesHost == y.SharesHost &&
+		x.NeedsKvm == y.NeedsKvm &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Generation) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2607,6 +5435,72 @@ func (x *Generation) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Generation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.SpecGeneration = uint32(r.varint())
+		case 18:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 26:
+			r.require(x.Pins == nil)
+			x.Pins = readInto(new(Pins), r.nested())
+		case 34:
+			r.require(x.Runner == nil)
+			x.Runner = readInto(new(Runner), r.nested())
+		case 42:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 1842:
+			r.require(x.WrittenSpec == nil)
+			x.WrittenSpec = readInto(new(VMSpec), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Generation) shallow() *Generation {
+	if x == nil {
+		return nil
+	}
+	return &Generation{
+		SpecGeneration: x.SpecGeneration,
+		Spec:           x.Spec,
+		Pins:           x.Pins,
+		Runner:         x.Runner,
+		CreateTime:     x.CreateTime,
+		WrittenSpec:    x.WrittenSpec,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *Generation) clone() *Generation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.Pins = x.Pins.clone()
+	x.Runner = x.Runner.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.WrittenSpec = x.WrittenSpec.clone()
+	return x
+}
+
+func (x *Generation) equal(y *Generation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.SpecGeneration == y.SpecGeneration &&
+		x.Spec.equal(y.Spec) &&
+		x.Pins.equal(y.Pins) &&
+		x.Runner.equal(y.Runner) &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.WrittenSpec.equal(y.WrittenSpec) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RestoreFrom) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2665,6 +5559,62 @@ func (x *RestoreFrom) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *RestoreFrom) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.Name = r.string()
+		case 24:
+			x.Index = uint64(r.varint())
+		case 32:
+			x.Memory = r.varint() != 0
+		case 40:
+			x.NodeId = uint64(r.varint())
+		case 48:
+			x.Clone = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RestoreFrom) shallow() *RestoreFrom {
+	if x == nil {
+		return nil
+	}
+	return &RestoreFrom{
+		Uid:           x.Uid,
+		Name:          x.Name,
+		Index:         x.Index,
+		Memory:        x.Memory,
+		NodeId:        x.NodeId,
+		Clone:         x.Clone,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RestoreFrom) clone() *RestoreFrom {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RestoreFrom) equal(y *RestoreFrom) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Name == y.Name &&
+		x.Index == y.Index &&
+		x.Memory == y.Memory &&
+		x.NodeId == y.NodeId &&
+		x.Clone == y.Clone &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Incarnation) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2693,6 +5643,46 @@ func (x *Incarnation) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Incarnation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Generation = uint64(r.varint())
+		case 16:
+			x.Index = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Incarnation) shallow() *Incarnation {
+	if x == nil {
+		return nil
+	}
+	return &Incarnation{
+		Generation:    x.Generation,
+		Index:         x.Index,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Incarnation) clone() *Incarnation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Incarnation) equal(y *Incarnation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Generation == y.Generation &&
+		x.Index == y.Index &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Placement) sizeWire() (n int) {
@@ -2874,6 +5864,146 @@ func (x *Placement) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Placement) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Epoch = uint64(r.varint())
+		case 26:
+			r.require(x.Incarnation == nil)
+			x.Incarnation = readInto(new(Incarnation), r.nested())
+		case 32:
+			x.Lease = LeaseClass(r.varint())
+		case 40:
+			x.TargetLease = LeaseClass(r.varint())
+		case 48:
+			x.Hypervisor = Hypervisor(r.varint())
+		case 56:
+			x.Vcpus = uint32(r.varint())
+		case 64:
+			x.MemoryMib = uint64(r.varint())
+		case 72:
+			x.DiskMib = uint64(r.varint())
+		case 82:
+			x.Node = r.string()
+		case 88:
+			x.LeaseMs = uint32(r.varint())
+		case 96:
+			x.TargetLeaseMs = uint32(r.varint())
+		case 480:
+			x.Leaving = r.varint() != 0
+		case 488:
+			x.Held = r.varint() != 0
+		case 496:
+			x.Starts = uint32(r.varint())
+		case 642:
+			x.Ports = append(x.Ports, readInto(new(HostPort), r.nested()))
+		case 722:
+			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+		case 1920:
+			x.HasDisks = r.varint() != 0
+		case 1928:
+			x.UnlessRun = r.varint() != 0
+		case 3440:
+			x.Evacuated = r.varint() != 0
+		case 506:
+			r.require(x.ArrivingBoot == nil)
+			x.ArrivingBoot = readInto(new(BootReport), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Placement) shallow() *Placement {
+	if x == nil {
+		return nil
+	}
+	return &Placement{
+		NodeId:        x.NodeId,
+		Epoch:         x.Epoch,
+		Incarnation:   x.Incarnation,
+		Lease:         x.Lease,
+		TargetLease:   x.TargetLease,
+		Hypervisor:    x.Hypervisor,
+		Vcpus:         x.Vcpus,
+		MemoryMib:     x.MemoryMib,
+		DiskMib:       x.DiskMib,
+		Node:          x.Node,
+		LeaseMs:       x.LeaseMs,
+		TargetLeaseMs: x.TargetLeaseMs,
+		Leaving:       x.Leaving,
+		Held:          x.Held,
+		Starts:        x.Starts,
+		ArrivingBoot:  x.ArrivingBoot,
+		Ports:         cloneList(x.Ports),
+		Devices:       cloneList(x.Devices),
+		HasDisks:      x.HasDisks,
+		UnlessRun:     x.UnlessRun,
+		Evacuated:     x.Evacuated,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Placement) clone() *Placement {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Incarnation = x.Incarnation.clone()
+	x.ArrivingBoot = x.ArrivingBoot.clone()
+	for i, v := range x.Ports {
+		x.Ports[i] = v.clone()
+	}
+	for i, v := range x.Devices {
+		x.Devices[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Placement) equal(y *Placement) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Ports) != len(y.Ports) {
+		return false
+	}
+	for i, v := range x.Ports {
+		if !(v.equal(y.Ports[i])) {
+			return false
+		}
+	}
+	if len(x.Devices) != len(y.Devices) {
+		return false
+	}
+	for i, v := range x.Devices {
+		if !(v.equal(y.Devices[i])) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.Epoch == y.Epoch &&
+		x.Incarnation.equal(y.Incarnation) &&
+		x.Lease == y.Lease &&
+		x.TargetLease == y.TargetLease &&
+		x.Hypervisor == y.Hypervisor &&
+		x.Vcpus == y.Vcpus &&
+		x.MemoryMib == y.MemoryMib &&
+		x.DiskMib == y.DiskMib &&
+		x.Node == y.Node &&
+		x.LeaseMs == y.LeaseMs &&
+		x.TargetLeaseMs == y.TargetLeaseMs &&
+		x.Leaving == y.Leaving &&
+		x.Held == y.Held &&
+		x.Starts == y.Starts &&
+		x.ArrivingBoot.equal(y.ArrivingBoot) &&
+		x.HasDisks == y.HasDisks &&
+		x.UnlessRun == y.UnlessRun &&
+		x.Evacuated == y.Evacuated &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VMStatus) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3049,6 +6179,128 @@ func (x *VMStatus) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VMStatus) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Phase = Phase(r.varint())
+		case 18:
+			x.Reason = r.string()
+		case 26:
+			x.Message = r.string()
+		case 32:
+			x.Attempt = uint32(r.varint())
+		case 40:
+			x.ExitCode = int32(r.varint())
+		case 48:
+			x.Failures = uint32(r.varint())
+		case 58:
+			r.require(x.ChangeTime == nil)
+			x.ChangeTime = r.timestamp()
+		case 64:
+			x.Sequence = uint64(r.varint())
+		case 72:
+			x.SpecGeneration = uint32(r.varint())
+		case 80:
+			x.BuiltGeneration = uint32(r.varint())
+		case 90:
+			x.BuildMessage = r.string()
+		case 480:
+			x.Health = HealthState(r.varint())
+		case 490:
+			x.HealthMessage = r.string()
+		case 498:
+			r.require(x.Boot == nil)
+			x.Boot = readInto(new(BootReport), r.nested())
+		case 562:
+			r.require(x.LastFailure == nil)
+			x.LastFailure = readInto(new(Failure), r.nested())
+		case 1280:
+			x.BootedMemoryMib = uint64(r.varint())
+		case 1288:
+			x.MemoryMib = uint64(r.varint())
+		case 1298:
+			x.MemoryMessage = r.string()
+		case 1440:
+			x.FromTemplate = r.varint() != 0
+		case 1840:
+			x.AssignmentRevision = uint64(r.varint())
+		case 5680:
+			x.Replica = ReplicaState(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VMStatus) shallow() *VMStatus {
+	if x == nil {
+		return nil
+	}
+	return &VMStatus{
+		Phase:              x.Phase,
+		Reason:             x.Reason,
+		Message:            x.Message,
+		Attempt:            x.Attempt,
+		ExitCode:           x.ExitCode,
+		Failures:           x.Failures,
+		ChangeTime:         x.ChangeTime,
+		Sequence:           x.Sequence,
+		SpecGeneration:     x.SpecGeneration,
+		BuiltGeneration:    x.BuiltGeneration,
+		BuildMessage:       x.BuildMessage,
+		Health:             x.Health,
+		HealthMessage:      x.HealthMessage,
+		Boot:               x.Boot,
+		LastFailure:        x.LastFailure,
+		BootedMemoryMib:    x.BootedMemoryMib,
+		MemoryMib:          x.MemoryMib,
+		MemoryMessage:      x.MemoryMessage,
+		FromTemplate:       x.FromTemplate,
+		AssignmentRevision: x.AssignmentRevision,
+		Replica:            x.Replica,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *VMStatus) clone() *VMStatus {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.ChangeTime = cloneTimestamp(x.ChangeTime)
+	x.Boot = x.Boot.clone()
+	x.LastFailure = x.LastFailure.clone()
+	return x
+}
+
+func (x *VMStatus) equal(y *VMStatus) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Phase == y.Phase &&
+		x.Reason == y.Reason &&
+		x.Message == y.Message &&
+		x.Attempt == y.Attempt &&
+		x.ExitCode == y.ExitCode &&
+		x.Failures == y.Failures &&
+		equalTimestamp(x.ChangeTime, y.ChangeTime) &&
+		x.Sequence == y.Sequence &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.BuiltGeneration == y.BuiltGeneration &&
+		x.BuildMessage == y.BuildMessage &&
+		x.Health == y.Health &&
+		x.HealthMessage == y.HealthMessage &&
+		x.Boot.equal(y.Boot) &&
+		x.LastFailure.equal(y.LastFailure) &&
+		x.BootedMemoryMib == y.BootedMemoryMib &&
+		x.MemoryMib == y.MemoryMib &&
+		x.MemoryMessage == y.MemoryMessage &&
+		x.FromTemplate == y.FromTemplate &&
+		x.AssignmentRevision == y.AssignmentRevision &&
+		x.Replica == y.Replica &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Failure) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3102,6 +6354,60 @@ func (x *Failure) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *Failure) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Attempt = uint32(r.varint())
+		case 18:
+			x.Reason = r.string()
+		case 26:
+			x.Message = r.string()
+		case 32:
+			x.ExitCode = int32(r.varint())
+		case 42:
+			r.require(x.Time == nil)
+			x.Time = r.timestamp()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Failure) shallow() *Failure {
+	if x == nil {
+		return nil
+	}
+	return &Failure{
+		Attempt:       x.Attempt,
+		Reason:        x.Reason,
+		Message:       x.Message,
+		ExitCode:      x.ExitCode,
+		Time:          x.Time,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Failure) clone() *Failure {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Time = cloneTimestamp(x.Time)
+	return x
+}
+
+func (x *Failure) equal(y *Failure) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Attempt == y.Attempt &&
+		x.Reason == y.Reason &&
+		x.Message == y.Message &&
+		x.ExitCode == y.ExitCode &&
+		equalTimestamp(x.Time, y.Time) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VM) sizeWire() (n int) {
@@ -3541,6 +6847,322 @@ func (x *VM) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VM) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 26:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VMSpec), r.nested())
+		case 32:
+			x.Run = r.varint() != 0
+		case 40:
+			x.RunGeneration = uint32(r.varint())
+		case 48:
+			x.Deleting = r.varint() != 0
+		case 3202:
+			x.DeletedBy = r.string()
+		case 58:
+			r.require(x.Placement == nil)
+			x.Placement = readInto(new(Placement), r.nested())
+		case 66:
+			r.require(x.Status == nil)
+			x.Status = readInto(new(VMStatus), r.nested())
+		case 74:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 80:
+			x.Revision = uint64(r.varint())
+		case 88:
+			x.AssignmentRevision = uint64(r.varint())
+		case 96:
+			x.SpecGeneration = uint32(r.varint())
+		case 106:
+			r.require(x.Pins == nil)
+			x.Pins = readInto(new(Pins), r.nested())
+		case 114:
+			r.require(x.Runner == nil)
+			x.Runner = readInto(new(Runner), r.nested())
+		case 128:
+			x.RestartWhenBuilt = r.varint() != 0
+		case 138:
+			for r := r.nested(); len(r.b) > 0; {
+				x.PreparedNodes = append(x.PreparedNodes, uint64(r.varint()))
+			}
+		case 144:
+			x.Fresh = r.varint() != 0
+		case 152:
+			x.Paused = r.varint() != 0
+		case 160:
+			x.PauseRevision = uint64(r.varint())
+		case 168:
+			x.PauseSession = uint64(r.varint())
+		case 642:
+			x.Attachments = append(x.Attachments, readInto(new(Attachment), r.nested()))
+		case 962:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeHold), r.nested()))
+		case 968:
+			x.DeleteVolumes = r.varint() != 0
+		case 5760:
+			x.KeepDisks = r.varint() != 0
+		case 1122:
+			r.require(x.Restore == nil)
+			x.Restore = readInto(new(RestoreFrom), r.nested())
+		case 802:
+			r.require(x.Migration == nil)
+			x.Migration = readInto(new(Migration), r.nested())
+		case 1602:
+			x.Disks = append(x.Disks, readInto(new(VMDisk), r.nested()))
+		case 1608:
+			x.Searching = r.varint() != 0
+		case 1618:
+			r.require(x.Found == nil)
+			x.Found = readInto(new(Incarnation), r.nested())
+		case 1624:
+			x.SearchIncomplete = r.varint() != 0
+		case 1632:
+			x.FoundHandedOver = uint64(r.varint())
+		case 1640:
+			x.FailedMigration = uint64(r.varint())
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		case 1858:
+			r.require(x.WrittenSpec == nil)
+			x.WrittenSpec = readInto(new(VMSpec), r.nested())
+		case 1866:
+			r.require(x.RestartMark == nil)
+			x.RestartMark = readInto(new(RestartMark), r.nested())
+		case 1872:
+			x.SpecRevision = uint64(r.varint())
+		case 1922:
+			r.require(x.HostLoss == nil)
+			x.HostLoss = readInto(new(HostLoss), r.nested())
+		case 1930:
+			x.StartFailures = append(x.StartFailures, readInto(new(StartFailure), r.nested()))
+		case 1960:
+			x.FinishedRun = uint32(r.varint())
+		case 648:
+			x.EndpointRevision = uint64(r.varint())
+		case 658:
+			x.PortConflicts = append(x.PortConflicts, readInto(new(PortConflict), r.nested()))
+		case 3042:
+			for r := r.nested(); len(r.b) > 0; {
+				x.CopyNodes = append(x.CopyNodes, uint64(r.varint()))
+			}
+		case 1968:
+			x.Deallocated = r.varint() != 0
+		case 3282:
+			r.require(x.PowerOrder == nil)
+			x.PowerOrder = readInto(new(PowerOrder), r.nested())
+		case 5682:
+			x.StandInFor = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VM) shallow() *VM {
+	if x == nil {
+		return nil
+	}
+	return &VM{
+		Name:               x.Name,
+		Uid:                x.Uid,
+		Spec:               x.Spec,
+		Run:                x.Run,
+		RunGeneration:      x.RunGeneration,
+		Deleting:           x.Deleting,
+		Placement:          x.Placement,
+		Status:             x.Status,
+		CreateTime:         x.CreateTime,
+		Revision:           x.Revision,
+		AssignmentRevision: x.AssignmentRevision,
+		SpecGeneration:     x.SpecGeneration,
+		Pins:               x.Pins,
+		Runner:             x.Runner,
+		RestartWhenBuilt:   x.RestartWhenBuilt,
+		PreparedNodes:      cloneList(x.PreparedNodes),
+		Fresh:              x.Fresh,
+		Paused:             x.Paused,
+		PauseRevision:      x.PauseRevision,
+		PauseSession:       x.PauseSession,
+		Attachments:        cloneList(x.Attachments),
+		EndpointRevision:   x.EndpointRevision,
+		PortConflicts:      cloneList(x.PortConflicts),
+		Migration:          x.Migration,
+		Volumes:            cloneList(x.Volumes),
+		DeleteVolumes:      x.DeleteVolumes,
+		Restore:            x.Restore,
+		Disks:              cloneList(x.Disks),
+		Searching:          x.Searching,
+		Found:              x.Found,
+		SearchIncomplete:   x.SearchIncomplete,
+		FoundHandedOver:    x.FoundHandedOver,
+		FailedMigration:    x.FailedMigration,
+		Tags:               x.Tags,
+		ChangeRevision:     x.ChangeRevision,
+		WrittenSpec:        x.WrittenSpec,
+		RestartMark:        x.RestartMark,
+		SpecRevision:       x.SpecRevision,
+		HostLoss:           x.HostLoss,
+		StartFailures:      cloneList(x.StartFailures),
+		FinishedRun:        x.FinishedRun,
+		Deallocated:        x.Deallocated,
+		CopyNodes:          cloneList(x.CopyNodes),
+		DeletedBy:          x.DeletedBy,
+		PowerOrder:         x.PowerOrder,
+		StandInFor:         x.StandInFor,
+		KeepDisks:          x.KeepDisks,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *VM) clone() *VM {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.Placement = x.Placement.clone()
+	x.Status = x.Status.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Pins = x.Pins.clone()
+	x.Runner = x.Runner.clone()
+	for i, v := range x.Attachments {
+		x.Attachments[i] = v.clone()
+	}
+	for i, v := range x.PortConflicts {
+		x.PortConflicts[i] = v.clone()
+	}
+	x.Migration = x.Migration.clone()
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	x.Restore = x.Restore.clone()
+	for i, v := range x.Disks {
+		x.Disks[i] = v.clone()
+	}
+	x.Found = x.Found.clone()
+	x.Tags = x.Tags.clone()
+	x.WrittenSpec = x.WrittenSpec.clone()
+	x.RestartMark = x.RestartMark.clone()
+	x.HostLoss = x.HostLoss.clone()
+	for i, v := range x.StartFailures {
+		x.StartFailures[i] = v.clone()
+	}
+	x.PowerOrder = x.PowerOrder.clone()
+	return x
+}
+
+func (x *VM) equal(y *VM) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.PreparedNodes) != len(y.PreparedNodes) {
+		return false
+	}
+	for i, v := range x.PreparedNodes {
+		if !(v == y.PreparedNodes[i]) {
+			return false
+		}
+	}
+	if len(x.Attachments) != len(y.Attachments) {
+		return false
+	}
+	for i, v := range x.Attachments {
+		if !(v.equal(y.Attachments[i])) {
+			return false
+		}
+	}
+	if len(x.PortConflicts) != len(y.PortConflicts) {
+		return false
+	}
+	for i, v := range x.PortConflicts {
+		if !(v.equal(y.PortConflicts[i])) {
+			return false
+		}
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.Disks) != len(y.Disks) {
+		return false
+	}
+	for i, v := range x.Disks {
+		if !(v.equal(y.Disks[i])) {
+			return false
+		}
+	}
+	if len(x.StartFailures) != len(y.StartFailures) {
+		return false
+	}
+	for i, v := range x.StartFailures {
+		if !(v.equal(y.StartFailures[i])) {
+			return false
+		}
+	}
+	if len(x.CopyNodes) != len(y.CopyNodes) {
+		return false
+	}
+	for i, v := range x.CopyNodes {
+		if !(v == y.CopyNodes[i]) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Spec.equal(y.Spec) &&
+		x.Run == y.Run &&
+		x.RunGeneration == y.RunGeneration &&
+		x.Deleting == y.Deleting &&
+		x.Placement.equal(y.Placement) &&
+		x.Status.equal(y.Status) &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Revision == y.Revision &&
+		x.AssignmentRevision == y.AssignmentRevision &&
+		x.SpecGeneration == y.SpecGeneration &&
+		x.Pins.equal(y.Pins) &&
+		x.Runner.equal(y.Runner) &&
+		x.RestartWhenBuilt == y.RestartWhenBuilt &&
+		x.Fresh == y.Fresh &&
+		x.Paused == y.Paused &&
+		x.PauseRevision == y.PauseRevision &&
+		x.PauseSession == y.PauseSession &&
+		x.EndpointRevision == y.EndpointRevision &&
+		x.Migration.equal(y.Migration) &&
+		x.DeleteVolumes == y.DeleteVolumes &&
+		x.Restore.equal(y.Restore) &&
+		x.Searching == y.Searching &&
+		x.Found.equal(y.Found) &&
+		x.SearchIncomplete == y.SearchIncomplete &&
+		x.FoundHandedOver == y.FoundHandedOver &&
+		x.FailedMigration == y.FailedMigration &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		x.WrittenSpec.equal(y.WrittenSpec) &&
+		x.RestartMark.equal(y.RestartMark) &&
+		x.SpecRevision == y.SpecRevision &&
+		x.HostLoss.equal(y.HostLoss) &&
+		x.FinishedRun == y.FinishedRun &&
+		x.Deallocated == y.Deallocated &&
+		x.DeletedBy == y.DeletedBy &&
+		x.PowerOrder.equal(y.PowerOrder) &&
+		x.StandInFor == y.StandInFor &&
+		x.KeepDisks == y.KeepDisks &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *PowerOrder) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3585,6 +7207,55 @@ func (x *PowerOrder) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *PowerOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Revision = uint64(r.varint())
+		case 16:
+			x.RunGeneration = uint32(r.varint())
+		case 24:
+			x.StopGraceMs = new(uint32(r.varint()))
+		case 32:
+			x.AwaitClient = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *PowerOrder) shallow() *PowerOrder {
+	if x == nil {
+		return nil
+	}
+	return &PowerOrder{
+		Revision:      x.Revision,
+		RunGeneration: x.RunGeneration,
+		StopGraceMs:   x.StopGraceMs,
+		AwaitClient:   x.AwaitClient,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *PowerOrder) clone() *PowerOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	return x
+}
+
+func (x *PowerOrder) equal(y *PowerOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Revision == y.Revision &&
+		x.RunGeneration == y.RunGeneration &&
+		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		x.AwaitClient == y.AwaitClient &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *HostLoss) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3617,6 +7288,48 @@ func (x *HostLoss) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *HostLoss) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Node = r.string()
+		case 18:
+			r.require(x.Time == nil)
+			x.Time = r.timestamp()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *HostLoss) shallow() *HostLoss {
+	if x == nil {
+		return nil
+	}
+	return &HostLoss{
+		Node:          x.Node,
+		Time:          x.Time,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *HostLoss) clone() *HostLoss {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Time = cloneTimestamp(x.Time)
+	return x
+}
+
+func (x *HostLoss) equal(y *HostLoss) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Node == y.Node &&
+		equalTimestamp(x.Time, y.Time) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *StartFailure) sizeWire() (n int) {
@@ -3661,6 +7374,54 @@ func (x *StartFailure) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *StartFailure) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.Node = r.string()
+		case 26:
+			x.Message = r.string()
+		case 32:
+			x.LoggedTime = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *StartFailure) shallow() *StartFailure {
+	if x == nil {
+		return nil
+	}
+	return &StartFailure{
+		NodeId:        x.NodeId,
+		Node:          x.Node,
+		Message:       x.Message,
+		LoggedTime:    x.LoggedTime,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *StartFailure) clone() *StartFailure {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *StartFailure) equal(y *StartFailure) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Node == y.Node &&
+		x.Message == y.Message &&
+		x.LoggedTime == y.LoggedTime &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Tags) sizeWire() (n int) {
@@ -3718,6 +7479,52 @@ func (x *Tags) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Tags) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.mapEntry(&x.Labels)
+		case 18:
+			r.mapEntry(&x.Annotations)
+		case 24:
+			x.LabelsRevision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Tags) shallow() *Tags {
+	if x == nil {
+		return nil
+	}
+	return &Tags{
+		Labels:         x.Labels,
+		Annotations:    x.Annotations,
+		LabelsRevision: x.LabelsRevision,
+		unknownFields:  cloneList(x.unknownFields),
+	}
+}
+
+func (x *Tags) clone() *Tags {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Labels = cloneMap(x.Labels)
+	x.Annotations = cloneMap(x.Annotations)
+	return x
+}
+
+func (x *Tags) equal(y *Tags) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return equalMap(x.Labels, y.Labels) &&
+		equalMap(x.Annotations, y.Annotations) &&
+		x.LabelsRevision == y.LabelsRevision &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *RestartMark) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3755,6 +7562,50 @@ func (x *RestartMark) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *RestartMark) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Incarnation = uint64(r.varint())
+		case 16:
+			x.Attempt = uint32(r.varint())
+		case 24:
+			x.Revision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RestartMark) shallow() *RestartMark {
+	if x == nil {
+		return nil
+	}
+	return &RestartMark{
+		Incarnation:   x.Incarnation,
+		Attempt:       x.Attempt,
+		Revision:      x.Revision,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RestartMark) clone() *RestartMark {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RestartMark) equal(y *RestartMark) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Incarnation == y.Incarnation &&
+		x.Attempt == y.Attempt &&
+		x.Revision == y.Revision &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VMDisk) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3786,6 +7637,9 @@ func (x *VMDisk) sizeWire() (n int) {
 	if x.Started {
 		n += 1 + 1
 	}
+	if x.Awaited {
+		n += 1 + 1
+	}
 	if len(x.TakeOver) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.TakeOver))
 	}
@@ -3801,6 +7655,10 @@ func (x *VMDisk) writeWire(b []byte, i int) int {
 	if len(x.TakeOver) > 0 {
 		i = putString(b, i, x.TakeOver)
 		i = putVarint(b, i, 2402)
+	}
+	if x.Awaited {
+		i = putBool(b, i, x.Awaited)
+		i = putVarint(b, i, 80)
 	}
 	if x.Started {
 		i = putBool(b, i, x.Started)
@@ -3843,6 +7701,84 @@ func (x *VMDisk) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *VMDisk) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 34:
+			x.Node = r.string()
+		case 40:
+			x.Made = r.varint() != 0
+		case 50:
+			r.require(x.WrittenBy == nil)
+			x.WrittenBy = readInto(new(Incarnation), r.nested())
+		case 58:
+			x.Missing = r.string()
+		case 66:
+			x.Replaces = r.string()
+		case 72:
+			x.Started = r.varint() != 0
+		case 80:
+			x.Awaited = r.varint() != 0
+		case 2402:
+			x.TakeOver = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VMDisk) shallow() *VMDisk {
+	if x == nil {
+		return nil
+	}
+	return &VMDisk{
+		Name:          x.Name,
+		Uid:           x.Uid,
+		NodeId:        x.NodeId,
+		Node:          x.Node,
+		Made:          x.Made,
+		WrittenBy:     x.WrittenBy,
+		Missing:       x.Missing,
+		Replaces:      x.Replaces,
+		Started:       x.Started,
+		Awaited:       x.Awaited,
+		TakeOver:      x.TakeOver,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VMDisk) clone() *VMDisk {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.WrittenBy = x.WrittenBy.clone()
+	return x
+}
+
+func (x *VMDisk) equal(y *VMDisk) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.NodeId == y.NodeId &&
+		x.Node == y.Node &&
+		x.Made == y.Made &&
+		x.WrittenBy.equal(y.WrittenBy) &&
+		x.Missing == y.Missing &&
+		x.Replaces == y.Replaces &&
+		x.Started == y.Started &&
+		x.Awaited == y.Awaited &&
+		x.TakeOver == y.TakeOver &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Migration) sizeWire() (n int) {
@@ -4017,6 +7953,126 @@ func (x *Migration) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Migration) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 16:
+			x.State = MigrationState(r.varint())
+		case 24:
+			x.Offline = r.varint() != 0
+		case 34:
+			r.require(x.Other == nil)
+			x.Other = readInto(new(Placement), r.nested())
+		case 42:
+			x.From = r.string()
+		case 50:
+			x.To = r.string()
+		case 56:
+			x.Wanted = uint64(r.varint())
+		case 64:
+			x.Attempt = uint32(r.varint())
+		case 72:
+			x.Loaded = r.varint() != 0
+		case 82:
+			r.require(x.Progress == nil)
+			x.Progress = readInto(new(MigrationProgress), r.nested())
+		case 90:
+			x.Principal = r.string()
+		case 98:
+			x.Message = r.string()
+		case 106:
+			r.require(x.StartTime == nil)
+			x.StartTime = r.timestamp()
+		case 114:
+			r.require(x.EndTime == nil)
+			x.EndTime = r.timestamp()
+		case 120:
+			x.Deadline = uint64(r.varint())
+		case 128:
+			x.DowntimeMs = uint32(r.varint())
+		case 136:
+			x.HandedOverAt = uint64(r.varint())
+		case 144:
+			x.AssignmentRevision = uint64(r.varint())
+		case 152:
+			x.OutcomeUnknown = r.varint() != 0
+		case 3040:
+			x.Listening = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Migration) shallow() *Migration {
+	if x == nil {
+		return nil
+	}
+	return &Migration{
+		Id:                 x.Id,
+		State:              x.State,
+		Offline:            x.Offline,
+		Other:              x.Other,
+		From:               x.From,
+		To:                 x.To,
+		Wanted:             x.Wanted,
+		Attempt:            x.Attempt,
+		Loaded:             x.Loaded,
+		Progress:           x.Progress,
+		Principal:          x.Principal,
+		Message:            x.Message,
+		StartTime:          x.StartTime,
+		EndTime:            x.EndTime,
+		Deadline:           x.Deadline,
+		DowntimeMs:         x.DowntimeMs,
+		HandedOverAt:       x.HandedOverAt,
+		AssignmentRevision: x.AssignmentRevision,
+		OutcomeUnknown:     x.OutcomeUnknown,
+		Listening:          x.Listening,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *Migration) clone() *Migration {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Other = x.Other.clone()
+	x.Progress = x.Progress.clone()
+	x.StartTime = cloneTimestamp(x.StartTime)
+	x.EndTime = cloneTimestamp(x.EndTime)
+	return x
+}
+
+func (x *Migration) equal(y *Migration) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Id == y.Id &&
+		x.State == y.State &&
+		x.Offline == y.Offline &&
+		x.Other.equal(y.Other) &&
+		x.From == y.From &&
+		x.To == y.To &&
+		x.Wanted == y.Wanted &&
+		x.Attempt == y.Attempt &&
+		x.Loaded == y.Loaded &&
+		x.Progress.equal(y.Progress) &&
+		x.Principal == y.Principal &&
+		x.Message == y.Message &&
+		equalTimestamp(x.StartTime, y.StartTime) &&
+		equalTimestamp(x.EndTime, y.EndTime) &&
+		x.Deadline == y.Deadline &&
+		x.DowntimeMs == y.DowntimeMs &&
+		x.HandedOverAt == y.HandedOverAt &&
+		x.AssignmentRevision == y.AssignmentRevision &&
+		x.OutcomeUnknown == y.OutcomeUnknown &&
+		x.Listening == y.Listening &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *MigrationProgress) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4052,6 +8108,50 @@ func (x *MigrationProgress) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *MigrationProgress) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.SentBytes = uint64(r.varint())
+		case 16:
+			x.LeftBytes = uint64(r.varint())
+		case 24:
+			x.ExpectedDowntimeMs = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *MigrationProgress) shallow() *MigrationProgress {
+	if x == nil {
+		return nil
+	}
+	return &MigrationProgress{
+		SentBytes:          x.SentBytes,
+		LeftBytes:          x.LeftBytes,
+		ExpectedDowntimeMs: x.ExpectedDowntimeMs,
+		unknownFields:      cloneList(x.unknownFields),
+	}
+}
+
+func (x *MigrationProgress) clone() *MigrationProgress {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *MigrationProgress) equal(y *MigrationProgress) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.SentBytes == y.SentBytes &&
+		x.LeftBytes == y.LeftBytes &&
+		x.ExpectedDowntimeMs == y.ExpectedDowntimeMs &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Verdict) sizeWire() (n int) {
@@ -4112,6 +8212,69 @@ func (x *Verdict) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *Verdict) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 18:
+			x.Node = r.string()
+		case 24:
+			x.Fits = r.varint() != 0
+		case 32:
+			x.Chosen = r.varint() != 0
+		case 42:
+			x.Reasons = append(x.Reasons, r.string())
+		case 48:
+			x.Load = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Verdict) shallow() *Verdict {
+	if x == nil {
+		return nil
+	}
+	return &Verdict{
+		NodeId:        x.NodeId,
+		Node:          x.Node,
+		Fits:          x.Fits,
+		Chosen:        x.Chosen,
+		Reasons:       cloneList(x.Reasons),
+		Load:          x.Load,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Verdict) clone() *Verdict {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Verdict) equal(y *Verdict) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Reasons) != len(y.Reasons) {
+		return false
+	}
+	for i, v := range x.Reasons {
+		if !(v == y.Reasons[i]) {
+			return false
+		}
+	}
+	return x.NodeId == y.NodeId &&
+		x.Node == y.Node &&
+		x.Fits == y.Fits &&
+		x.Chosen == y.Chosen &&
+		x.Load == y.Load &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *Explanation) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -4162,4 +8325,64 @@ func (x *Explanation) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *Explanation) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Vm == nil)
+			x.Vm = readInto(new(VM), r.nested())
+		case 18:
+			x.Verdicts = append(x.Verdicts, readInto(new(Verdict), r.nested()))
+		case 26:
+			x.Summary = r.string()
+		case 32:
+			x.Revision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Explanation) shallow() *Explanation {
+	if x == nil {
+		return nil
+	}
+	return &Explanation{
+		Vm:            x.Vm,
+		Verdicts:      cloneList(x.Verdicts),
+		Summary:       x.Summary,
+		Revision:      x.Revision,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Explanation) clone() *Explanation {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Vm = x.Vm.clone()
+	for i, v := range x.Verdicts {
+		x.Verdicts[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Explanation) equal(y *Explanation) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Verdicts) != len(y.Verdicts) {
+		return false
+	}
+	for i, v := range x.Verdicts {
+		if !(v.equal(y.Verdicts[i])) {
+			return false
+		}
+	}
+	return x.Vm.equal(y.Vm) &&
+		x.Summary == y.Summary &&
+		x.Revision == y.Revision &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -46,6 +46,50 @@ func (x *VolumeSpec) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeSpec) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.SizeMib = uint64(r.varint())
+		case 16:
+			x.Format = VolumeFormat(r.varint())
+		case 24:
+			x.Copies = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeSpec) shallow() *VolumeSpec {
+	if x == nil {
+		return nil
+	}
+	return &VolumeSpec{
+		SizeMib:       x.SizeMib,
+		Format:        x.Format,
+		Copies:        x.Copies,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeSpec) clone() *VolumeSpec {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VolumeSpec) equal(y *VolumeSpec) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.SizeMib == y.SizeMib &&
+		x.Format == y.Format &&
+		x.Copies == y.Copies &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ClusterVolume) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -212,6 +256,130 @@ func (x *ClusterVolume) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *ClusterVolume) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Uid = r.string()
+		case 26:
+			r.require(x.Spec == nil)
+			x.Spec = readInto(new(VolumeSpec), r.nested())
+		case 32:
+			x.NodeId = uint64(r.varint())
+		case 42:
+			x.Node = r.string()
+		case 48:
+			x.Deleting = r.varint() != 0
+		case 56:
+			x.Written = r.varint() != 0
+		case 66:
+			r.require(x.Status == nil)
+			x.Status = readInto(new(VolumeStatus), r.nested())
+		case 74:
+			r.require(x.CreateTime == nil)
+			x.CreateTime = r.timestamp()
+		case 80:
+			x.Revision = uint64(r.varint())
+		case 88:
+			x.OrderRevision = uint64(r.varint())
+		case 96:
+			x.Copy = uint64(r.varint())
+		case 106:
+			x.Copies = append(x.Copies, readInto(new(VolumeCopy), r.nested()))
+		case 114:
+			r.require(x.Replication == nil)
+			x.Replication = readInto(new(Replication), r.nested())
+		case 122:
+			x.Owner = r.string()
+		case 128:
+			x.OvercommitMilli = uint32(r.varint())
+		case 1842:
+			r.require(x.Tags == nil)
+			x.Tags = readInto(new(Tags), r.nested())
+		case 1848:
+			x.ChangeRevision = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ClusterVolume) shallow() *ClusterVolume {
+	if x == nil {
+		return nil
+	}
+	return &ClusterVolume{
+		Name:            x.Name,
+		Uid:             x.Uid,
+		Spec:            x.Spec,
+		NodeId:          x.NodeId,
+		Node:            x.Node,
+		Deleting:        x.Deleting,
+		Written:         x.Written,
+		Status:          x.Status,
+		CreateTime:      x.CreateTime,
+		Revision:        x.Revision,
+		OrderRevision:   x.OrderRevision,
+		Copy:            x.Copy,
+		Copies:          cloneList(x.Copies),
+		Replication:     x.Replication,
+		Owner:           x.Owner,
+		OvercommitMilli: x.OvercommitMilli,
+		Tags:            x.Tags,
+		ChangeRevision:  x.ChangeRevision,
+		unknownFields:   cloneList(x.unknownFields),
+	}
+}
+
+func (x *ClusterVolume) clone() *ClusterVolume {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.clone()
+	x.Status = x.Status.clone()
+	x.CreateTime = cloneTimestamp(x.CreateTime)
+	for i, v := range x.Copies {
+		x.Copies[i] = v.clone()
+	}
+	x.Replication = x.Replication.clone()
+	x.Tags = x.Tags.clone()
+	return x
+}
+
+func (x *ClusterVolume) equal(y *ClusterVolume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Copies) != len(y.Copies) {
+		return false
+	}
+	for i, v := range x.Copies {
+		if !(v.equal(y.Copies[i])) {
+			return false
+		}
+	}
+	return x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Spec.equal(y.Spec) &&
+		x.NodeId == y.NodeId &&
+		x.Node == y.Node &&
+		x.Deleting == y.Deleting &&
+		x.Written == y.Written &&
+		x.Status.equal(y.Status) &&
+		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Revision == y.Revision &&
+		x.OrderRevision == y.OrderRevision &&
+		x.Copy == y.Copy &&
+		x.Replication.equal(y.Replication) &&
+		x.Owner == y.Owner &&
+		x.OvercommitMilli == y.OvercommitMilli &&
+		x.Tags.equal(y.Tags) &&
+		x.ChangeRevision == y.ChangeRevision &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeCopy) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -281,6 +449,68 @@ func (x *VolumeCopy) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeCopy) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.NodeId = uint64(r.varint())
+		case 16:
+			x.Copy = uint64(r.varint())
+		case 24:
+			x.Arriving = r.varint() != 0
+		case 32:
+			x.Removing = r.varint() != 0
+		case 40:
+			x.SizeMib = uint64(r.varint())
+		case 48:
+			x.OrderRevision = uint64(r.varint())
+		case 58:
+			r.require(x.Mirror == nil)
+			x.Mirror = readInto(new(Mirror), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeCopy) shallow() *VolumeCopy {
+	if x == nil {
+		return nil
+	}
+	return &VolumeCopy{
+		NodeId:        x.NodeId,
+		Copy:          x.Copy,
+		Arriving:      x.Arriving,
+		Removing:      x.Removing,
+		SizeMib:       x.SizeMib,
+		OrderRevision: x.OrderRevision,
+		Mirror:        x.Mirror,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeCopy) clone() *VolumeCopy {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Mirror = x.Mirror.clone()
+	return x
+}
+
+func (x *VolumeCopy) equal(y *VolumeCopy) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Copy == y.Copy &&
+		x.Arriving == y.Arriving &&
+		x.Removing == y.Removing &&
+		x.SizeMib == y.SizeMib &&
+		x.OrderRevision == y.OrderRevision &&
+		x.Mirror.equal(y.Mirror) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeStatus) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -323,6 +553,54 @@ func (x *VolumeStatus) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *VolumeStatus) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Phase = VolumePhase(r.varint())
+		case 18:
+			x.Message = r.string()
+		case 24:
+			x.Made = r.varint() != 0
+		case 32:
+			x.SizeMib = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeStatus) shallow() *VolumeStatus {
+	if x == nil {
+		return nil
+	}
+	return &VolumeStatus{
+		Phase:         x.Phase,
+		Message:       x.Message,
+		Made:          x.Made,
+		SizeMib:       x.SizeMib,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeStatus) clone() *VolumeStatus {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VolumeStatus) equal(y *VolumeStatus) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Phase == y.Phase &&
+		x.Message == y.Message &&
+		x.Made == y.Made &&
+		x.SizeMib == y.SizeMib &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeReport) sizeWire() (n int) {
@@ -408,6 +686,76 @@ func (x *VolumeReport) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeReport) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.Name = r.string()
+		case 24:
+			x.Format = VolumeFormat(r.varint())
+		case 32:
+			x.SizeMib = uint64(r.varint())
+		case 42:
+			x.Error = r.string()
+		case 48:
+			x.Absent = r.varint() != 0
+		case 56:
+			x.Copy = uint64(r.varint())
+		case 64:
+			x.Arriving = r.varint() != 0
+		case 74:
+			r.require(x.Replication == nil)
+			x.Replication = readInto(new(ReplicationReport), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeReport) shallow() *VolumeReport {
+	if x == nil {
+		return nil
+	}
+	return &VolumeReport{
+		Uid:           x.Uid,
+		Name:          x.Name,
+		Format:        x.Format,
+		SizeMib:       x.SizeMib,
+		Error:         x.Error,
+		Absent:        x.Absent,
+		Copy:          x.Copy,
+		Arriving:      x.Arriving,
+		Replication:   x.Replication,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeReport) clone() *VolumeReport {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Replication = x.Replication.clone()
+	return x
+}
+
+func (x *VolumeReport) equal(y *VolumeReport) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Name == y.Name &&
+		x.Format == y.Format &&
+		x.SizeMib == y.SizeMib &&
+		x.Error == y.Error &&
+		x.Absent == y.Absent &&
+		x.Copy == y.Copy &&
+		x.Arriving == y.Arriving &&
+		x.Replication.equal(y.Replication) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeInventory) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -447,6 +795,60 @@ func (x *VolumeInventory) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *VolumeInventory) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Revision = uint64(r.varint())
+		case 16:
+			x.Sequence = uint64(r.varint())
+		case 26:
+			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeInventory) shallow() *VolumeInventory {
+	if x == nil {
+		return nil
+	}
+	return &VolumeInventory{
+		Revision:      x.Revision,
+		Sequence:      x.Sequence,
+		Volumes:       cloneList(x.Volumes),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeInventory) clone() *VolumeInventory {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.clone()
+	}
+	return x
+}
+
+func (x *VolumeInventory) equal(y *VolumeInventory) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	return x.Revision == y.Revision &&
+		x.Sequence == y.Sequence &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeNews) sizeWire() (n int) {
@@ -506,6 +908,85 @@ func (x *VolumeNews) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *VolumeNews) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Revision = uint64(r.varint())
+		case 16:
+			x.Sequence = uint64(r.varint())
+		case 26:
+			x.Changed = append(x.Changed, readInto(new(VolumeReport), r.nested()))
+		case 34:
+			x.Gone = append(x.Gone, r.string())
+		case 42:
+			x.Orphans = append(x.Orphans, readInto(new(VolumeReport), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeNews) shallow() *VolumeNews {
+	if x == nil {
+		return nil
+	}
+	return &VolumeNews{
+		Revision:      x.Revision,
+		Sequence:      x.Sequence,
+		Changed:       cloneList(x.Changed),
+		Gone:          cloneList(x.Gone),
+		Orphans:       cloneList(x.Orphans),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeNews) clone() *VolumeNews {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Changed {
+		x.Changed[i] = v.clone()
+	}
+	for i, v := range x.Orphans {
+		x.Orphans[i] = v.clone()
+	}
+	return x
+}
+
+func (x *VolumeNews) equal(y *VolumeNews) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Changed) != len(y.Changed) {
+		return false
+	}
+	for i, v := range x.Changed {
+		if !(v.equal(y.Changed[i])) {
+			return false
+		}
+	}
+	if len(x.Gone) != len(y.Gone) {
+		return false
+	}
+	for i, v := range x.Gone {
+		if !(v == y.Gone[i]) {
+			return false
+		}
+	}
+	if len(x.Orphans) != len(y.Orphans) {
+		return false
+	}
+	for i, v := range x.Orphans {
+		if !(v.equal(y.Orphans[i])) {
+			return false
+		}
+	}
+	return x.Revision == y.Revision &&
+		x.Sequence == y.Sequence &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeOrder) sizeWire() (n int) {
@@ -605,6 +1086,84 @@ func (x *VolumeOrder) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeOrder) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Uid = r.string()
+		case 18:
+			x.Name = r.string()
+		case 24:
+			x.Format = VolumeFormat(r.varint())
+		case 32:
+			x.SizeMib = uint64(r.varint())
+		case 40:
+			x.Remove = r.varint() != 0
+		case 48:
+			x.Made = r.varint() != 0
+		case 56:
+			x.Written = r.varint() != 0
+		case 64:
+			x.Copy = uint64(r.varint())
+		case 72:
+			x.Arriving = r.varint() != 0
+		case 82:
+			r.require(x.Replication == nil)
+			x.Replication = readInto(new(ReplicationOrder), r.nested())
+		case 88:
+			x.OvercommitMilli = uint32(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeOrder) shallow() *VolumeOrder {
+	if x == nil {
+		return nil
+	}
+	return &VolumeOrder{
+		Uid:             x.Uid,
+		Name:            x.Name,
+		Format:          x.Format,
+		SizeMib:         x.SizeMib,
+		Remove:          x.Remove,
+		Made:            x.Made,
+		Written:         x.Written,
+		Copy:            x.Copy,
+		Arriving:        x.Arriving,
+		Replication:     x.Replication,
+		OvercommitMilli: x.OvercommitMilli,
+		unknownFields:   cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeOrder) clone() *VolumeOrder {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Replication = x.Replication.clone()
+	return x
+}
+
+func (x *VolumeOrder) equal(y *VolumeOrder) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Uid == y.Uid &&
+		x.Name == y.Name &&
+		x.Format == y.Format &&
+		x.SizeMib == y.SizeMib &&
+		x.Remove == y.Remove &&
+		x.Made == y.Made &&
+		x.Written == y.Written &&
+		x.Copy == y.Copy &&
+		x.Arriving == y.Arriving &&
+		x.Replication.equal(y.Replication) &&
+		x.OvercommitMilli == y.OvercommitMilli &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeData) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -650,6 +1209,74 @@ func (x *VolumeData) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 26)
 	}
 	return i
+}
+
+func (x *VolumeData) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Part == nil)
+			x.Part = &VolumeData_Header{readInto(new(VolumeHeader), r.nested())}
+		case 18:
+			r.require(x.Part == nil)
+			x.Part = &VolumeData_Chunk{readInto(new(VolumeChunk), r.nested())}
+		case 26:
+			r.require(x.Part == nil)
+			x.Part = &VolumeData_End{readInto(new(VolumeEnd), r.nested())}
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeData) shallow() *VolumeData {
+	if x == nil {
+		return nil
+	}
+	return &VolumeData{
+		Part:          x.Part,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeData) clone() *VolumeData {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	switch o := x.Part.(type) {
+	case *VolumeData_Header:
+		x.Part = &VolumeData_Header{o.Header.clone()}
+	case *VolumeData_Chunk:
+		x.Part = &VolumeData_Chunk{o.Chunk.clone()}
+	case *VolumeData_End:
+		x.Part = &VolumeData_End{o.End.clone()}
+	}
+	return x
+}
+
+func (x *VolumeData) equal(y *VolumeData) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	switch o := x.Part.(type) {
+	case *VolumeData_Header:
+		if p, ok := y.Part.(*VolumeData_Header); !ok || !(o.Header.equal(p.Header)) {
+			return false
+		}
+	case *VolumeData_Chunk:
+		if p, ok := y.Part.(*VolumeData_Chunk); !ok || !(o.Chunk.equal(p.Chunk)) {
+			return false
+		}
+	case *VolumeData_End:
+		if p, ok := y.Part.(*VolumeData_End); !ok || !(o.End.equal(p.End)) {
+			return false
+		}
+	default:
+		if y.Part != nil {
+			return false
+		}
+	}
+	return equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *VolumeHeader) sizeWire() (n int) {
@@ -707,6 +1334,60 @@ func (x *VolumeHeader) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeHeader) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Format = VolumeFormat(r.varint())
+		case 16:
+			x.SizeMib = uint64(r.varint())
+		case 24:
+			x.Bytes = uint64(r.varint())
+		case 34:
+			x.Name = r.string()
+		case 2402:
+			r.require(x.Attributes == nil)
+			x.Attributes = readInto(new(FileAttributes), r.nested())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeHeader) shallow() *VolumeHeader {
+	if x == nil {
+		return nil
+	}
+	return &VolumeHeader{
+		Format:        x.Format,
+		SizeMib:       x.SizeMib,
+		Bytes:         x.Bytes,
+		Name:          x.Name,
+		Attributes:    x.Attributes,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeHeader) clone() *VolumeHeader {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Attributes = x.Attributes.clone()
+	return x
+}
+
+func (x *VolumeHeader) equal(y *VolumeHeader) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Format == y.Format &&
+		x.SizeMib == y.SizeMib &&
+		x.Bytes == y.Bytes &&
+		x.Name == y.Name &&
+		x.Attributes.equal(y.Attributes) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeChunk) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -738,6 +1419,47 @@ func (x *VolumeChunk) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *VolumeChunk) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Offset = uint64(r.varint())
+		case 18:
+			x.Data = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeChunk) shallow() *VolumeChunk {
+	if x == nil {
+		return nil
+	}
+	return &VolumeChunk{
+		Offset:        x.Offset,
+		Data:          x.Data,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeChunk) clone() *VolumeChunk {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Data = cloneList(x.Data)
+	return x
+}
+
+func (x *VolumeChunk) equal(y *VolumeChunk) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Offset == y.Offset &&
+		equalList(x.Data, y.Data) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *VolumeEnd) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -767,6 +1489,47 @@ func (x *VolumeEnd) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 8)
 	}
 	return i
+}
+
+func (x *VolumeEnd) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Chunks = uint64(r.varint())
+		case 18:
+			x.Sha256 = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VolumeEnd) shallow() *VolumeEnd {
+	if x == nil {
+		return nil
+	}
+	return &VolumeEnd{
+		Chunks:        x.Chunks,
+		Sha256:        x.Sha256,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeEnd) clone() *VolumeEnd {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Sha256 = cloneList(x.Sha256)
+	return x
+}
+
+func (x *VolumeEnd) equal(y *VolumeEnd) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Chunks == y.Chunks &&
+		equalList(x.Sha256, y.Sha256) &&
+		equalList(x.unknownFields, y.unknownFields)
 }
 
 func (x *FileAttributes) sizeWire() (n int) {
@@ -831,6 +1594,72 @@ func (x *FileAttributes) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *FileAttributes) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Mode = uint32(r.varint())
+		case 16:
+			x.Uid = uint32(r.varint())
+		case 24:
+			x.Gid = uint32(r.varint())
+		case 32:
+			x.ModifiedNs = int64(r.varint())
+		case 42:
+			x.LinkTarget = r.string()
+		case 50:
+			x.Extended = append(x.Extended, readInto(new(ExtendedAttribute), r.nested()))
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *FileAttributes) shallow() *FileAttributes {
+	if x == nil {
+		return nil
+	}
+	return &FileAttributes{
+		Mode:          x.Mode,
+		Uid:           x.Uid,
+		Gid:           x.Gid,
+		ModifiedNs:    x.ModifiedNs,
+		LinkTarget:    x.LinkTarget,
+		Extended:      cloneList(x.Extended),
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *FileAttributes) clone() *FileAttributes {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Extended {
+		x.Extended[i] = v.clone()
+	}
+	return x
+}
+
+func (x *FileAttributes) equal(y *FileAttributes) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Extended) != len(y.Extended) {
+		return false
+	}
+	for i, v := range x.Extended {
+		if !(v.equal(y.Extended[i])) {
+			return false
+		}
+	}
+	return x.Mode == y.Mode &&
+		x.Uid == y.Uid &&
+		x.Gid == y.Gid &&
+		x.ModifiedNs == y.ModifiedNs &&
+		x.LinkTarget == y.LinkTarget &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
 func (x *ExtendedAttribute) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -860,4 +1689,45 @@ func (x *ExtendedAttribute) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, 10)
 	}
 	return i
+}
+
+func (x *ExtendedAttribute) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.Value = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ExtendedAttribute) shallow() *ExtendedAttribute {
+	if x == nil {
+		return nil
+	}
+	return &ExtendedAttribute{
+		Name:          x.Name,
+		Value:         x.Value,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ExtendedAttribute) clone() *ExtendedAttribute {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Value = cloneList(x.Value)
+	return x
+}
+
+func (x *ExtendedAttribute) equal(y *ExtendedAttribute) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.Value, y.Value) &&
+		equalList(x.unknownFields, y.unknownFields)
 }

@@ -73,3 +73,64 @@ func (x *Removed) writeWire(b []byte, i int) int {
 	}
 	return i
 }
+
+func (x *Removed) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Revision = uint64(r.varint())
+		case 18:
+			x.Uid = r.string()
+		case 24:
+			x.NodeId = uint64(r.varint())
+		case 34:
+			x.Name = r.string()
+		case 1840:
+			x.Kind = Kind(r.varint())
+		case 3280:
+			x.ExitCode = new(int32(r.varint()))
+		case 3288:
+			x.KeptDisks = r.varint() != 0
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Removed) shallow() *Removed {
+	if x == nil {
+		return nil
+	}
+	return &Removed{
+		Revision:      x.Revision,
+		Uid:           x.Uid,
+		NodeId:        x.NodeId,
+		Name:          x.Name,
+		Kind:          x.Kind,
+		ExitCode:      x.ExitCode,
+		KeptDisks:     x.KeptDisks,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Removed) clone() *Removed {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.ExitCode = cloneOptional(x.ExitCode)
+	return x
+}
+
+func (x *Removed) equal(y *Removed) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Revision == y.Revision &&
+		x.Uid == y.Uid &&
+		x.NodeId == y.NodeId &&
+		x.Name == y.Name &&
+		x.Kind == y.Kind &&
+		equalOptional(x.ExitCode, y.ExitCode) &&
+		x.KeptDisks == y.KeptDisks &&
+		equalList(x.unknownFields, y.unknownFields)
+}

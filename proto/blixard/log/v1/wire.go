@@ -15,6 +15,7 @@ import (
 type wire interface {
 	sizeWire() int
 	writeWire(b []byte, i int) int
+	readWire(r reader)
 }
 
 // Encode returns the same bytes as proto.MarshalOptions{Deterministic: true}, so equal messages

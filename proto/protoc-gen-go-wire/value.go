@@ -1,0 +1,115 @@
+package main
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// emitClone emits a shallow and a deep copy.
+func (g generator) emitClone(m *protogen.Message) {
+	g.P()
+	g.P("func (x *", m.GoIdent, ") shallow() *", m.GoIdent, " {")
+	g.P("if x == nil { return nil }")
+	g.P("return &", m.GoIdent, "{")
+	for _, f := range fieldOrder(m) {
+		name := f.GoName
+		if inOneof(f) {
+			name = f.Oneof.GoName
+		}
+		if f.Desc.IsList() {
+			g.P(name, ": cloneList(x.", name, "),")
+		} else {
+			g.P(name, ": x.", name, ",")
+		}
+	}
+	g.P("unknownFields: cloneList(x.unknownFields),")
+	g.P("}}")
+	g.P()
+	g.P("func (x *", m.GoIdent, ") clone() *", m.GoIdent, " {")
+	g.P("if x = x.shallow(); x == nil { return nil }")
+	for _, f := range fieldOrder(m) {
+		switch x := "x." + f.GoName; {
+		case inOneof(f):
+			g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
+			for _, f := range f.Oneof.Fields {
+				g.P("case *", f.GoIdent, ": x.", f.Oneof.GoName, " = &", f.GoIdent, "{", cloneExpr(f, "o."+f.GoName), "}")
+			}
+			g.P("}")
+		case cloneExpr(f, x) == x:
+		case f.Desc.IsList():
+			g.P("for i, v := range ", x, " { ", x, "[i] = ", cloneExpr(f, "v"), " }")
+		default:
+			g.P(x, " = ", cloneExpr(f, x))
+		}
+	}
+	g.P("return x")
+	g.P("}")
+}
+
+func cloneExpr(f *protogen.Field, x string) string {
+	switch {
+	case helperSuffix(f) != "":
+		return "clone" + helperSuffix(f) + "(" + x + ")"
+	case f.Message != nil:
+		return x + ".clone()"
+	}
+	return x
+}
+
+func (g generator) emitEqual(m *protogen.Message) {
+	g.P()
+	g.P("func (x *", m.GoIdent, ") equal(y *", m.GoIdent, ") bool {")
+	g.P("if x == y || x == nil || y == nil { return x == y }")
+	var terms []any
+	for _, f := range fieldOrder(m) {
+		switch x, y := "x."+f.GoName, "y."+f.GoName; {
+		case inOneof(f):
+			g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
+			for _, f := range f.Oneof.Fields {
+				g.P("case *", f.GoIdent, ":")
+				g.P("if p, ok := y.", f.Oneof.GoName, ".(*", f.GoIdent, "); !ok || !(", equalExpr(f, "o."+f.GoName, "p."+f.GoName), ") { return false }")
+			}
+			g.P("default: if y.", f.Oneof.GoName, " != nil { return false }")
+			g.P("}")
+		case f.Desc.IsList():
+			g.P("if len(", x, ") != len(", y, ") { return false }")
+			g.P("for i, v := range ", x, " { if !(", equalExpr(f, "v", y+"[i]"), ") { return false } }")
+		default:
+			terms = append(terms, equalExpr(f, x, y), " &&\n")
+		}
+	}
+	g.P("return ", fmt.Sprint(terms...), "equalList(x.unknownFields, y.unknownFields)")
+	g.P("}")
+}
+
+func equalExpr(f *protogen.Field, x, y string) string {
+	switch {
+	case helperSuffix(f) != "":
+		return "equal" + helperSuffix(f) + "(" + x + ", " + y + ")"
+	case f.Message != nil:
+		return x + ".equal(" + y + ")"
+	}
+	return x + " == " + y
+}
+
+// helperSuffix returns the end of the names of the functions that copy and compare a value of the field.
+// The result is "" for a plain value, and for a message with generated methods.
+func helperSuffix(f *protogen.Field) string {
+	switch {
+	case f.Desc.IsMap():
+		return "Map"
+	case isTimestamp(f):
+		return "Timestamp"
+	case f.Desc.Kind() == protoreflect.BytesKind:
+		return "List"
+	case f.Message == nil && f.Desc.HasOptionalKeyword():
+		return "Optional"
+	}
+	return ""
+}
+
+func isTimestamp(f *protogen.Field) bool {
+	return f.Message != nil && f.Message.Desc.FullName() == "google.protobuf.Timestamp"
+}

@@ -102,7 +102,28 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 			edits = append(edits, e)
 		}
 	}
-	return edits, created, nil
+	return edits, created, checkAddedDiskSpace(tx.State, vm, old.GetPlacement(), edits)
+}
+
+// checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The VM's placement p, which may
+// be nil, does not shrink before the new spec runs.
+func checkAddedDiskSpace(s *State, vm *logv1.VM, p *logv1.Placement, edits []*copies.Edit) *logv1.Response {
+	added := copies.AddedReservations(edits, s.Volume)
+	if p != nil {
+		need := s.specNeed(vm.Spec).DiskMiB
+		if vm.Deallocated {
+			need = reserve.KeptDiskMiB(vm.Spec, need)
+		}
+		added[p.NodeId] += int64(need - min(need, p.DiskMib) + s.addVolumeNeeds(&schedule.Need{}, vm.Spec, nil))
+	}
+	for _, id := range slices.Sorted(maps.Keys(added)) {
+		if n := s.Node(id); n.GetHost() != nil && added[id] > 0 {
+			if resp := s.checkDiskSpace(n, uint64(added[id])); resp != nil {
+				return resp
+			}
+		}
+	}
+	return nil
 }
 
 // storeVolumeCopies stores the results of planVolumeCopies, and other new volumes of the VM. The caller must not hold a copy of a node.

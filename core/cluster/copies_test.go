@@ -441,3 +441,22 @@ func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
 	wantEqual(t, len(slices.Collect(hostsForCopy(s.State, vm, 1))) > 0, true)
 }
+
+func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
+	withSizes := func(copies uint32, mib uint64) *logv1.VMSpec {
+		spec := specWithDisks(&logv1.Disk{Name: "a", SizeMib: mib}, &logv1.Disk{Name: "b", SizeMib: mib})
+		spec.Copies, spec.OnHostLoss = copies, 0
+		return spec
+	}
+	capacity := newSite(t).NodeByName("ant").Host.Facts.Capacity.DiskMib
+	for name, specs := range map[string][2]*logv1.VMSpec{
+		"each disk fits alone":         {withSizes(2, 1), withSizes(2, capacity*2/3)},
+		"the running spec keeps space": {withSizes(1, capacity/3), withSizes(2, capacity/3)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			s.runVM("db", specs[0])
+			wantEqual(t, s.request(updateCmd("db", specs[1])).GetError().GetReason(), text.NotEnoughDisk.Name)
+		})
+	}
+}

@@ -188,3 +188,16 @@ func Reservations(v *logv1.ClusterVolume) map[uint64]int64 {
 	}
 	return mib
 }
+
+// AddedReservations returns the MiB that edits add on each host. stored returns a volume by its name, before the edits.
+func AddedReservations(edits []*Edit, stored func(string) *logv1.ClusterVolume) map[uint64]int64 {
+	added := map[uint64]int64{}
+	for _, e := range edits {
+		was := Reservations(stored(e.Volume.Name))
+		// any order: sums
+		for id, mib := range Reservations(e.Volume) {
+			added[id] += mib - was[id]
+		}
+	}
+	return added
+}

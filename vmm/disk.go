@@ -1,6 +1,7 @@
 package vmm
 
 import (
+	"cmp"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -65,6 +66,30 @@ func (u *Unit) withMadeDisks(w *logv1.Assignment) *logv1.Assignment {
 	w = logv1.Clone(w)
 	for _, d := range w.Disks {
 		d.Made = d.Made || seen(d)
+	}
+	return w
+}
+
+// isPredecessor reports whether r is a stopped instance whose files the assignment continues. That is the incarnation in
+// Continues, or a later one with an assigned disk: the cluster may have released that one before its first report.
+func isPredecessor(r *Report, w *logv1.Assignment) bool {
+	if r.Liveness != Down || w.GetContinues() == nil {
+		return false
+	}
+	order := compareIncarnation(r, w.Continues)
+	return order == 0 || order > 0 && compareIncarnation(r, w.Incarnation) < 0 && !r.Arriving && r.HandedOver == 0 &&
+		slices.ContainsFunc(w.Disks, func(d *logv1.DiskOrder) bool { return slices.Contains(r.Disks, d.Uid) })
+}
+
+func compareIncarnation(r *Report, i *logv1.Incarnation) int {
+	return cmp.Or(cmp.Compare(r.Instance.Generation, i.GetGeneration()), cmp.Compare(r.Instance.Index, i.GetIndex()))
+}
+
+// withPredecessor returns w with the exact incarnation in Continues, which the runner requires.
+func withPredecessor(w *logv1.Assignment, r *Report) *logv1.Assignment {
+	if isPredecessor(r, w) && compareIncarnation(r, w.Continues) != 0 {
+		w = logv1.Shallow(w)
+		w.Continues = &logv1.Incarnation{Generation: r.Instance.Generation, Index: r.Instance.Index}
 	}
 	return w
 }

@@ -92,3 +92,31 @@ func TestDiskThatWasSeenIsNeverCreatedAgain(t *testing.T) {
 		wantEqual(t, r.Want.Disks[i].Made, d.Uid == "made")
 	}
 }
+
+func TestUnreportedIncarnationIsContinued(t *testing.T) {
+	unreported := func() *rig {
+		r := runningRig(t)
+		r.endGuest(nil)
+		r.replaceVM()
+		r.report.Disks, r.Want.Disks = []string{"1-1/data"}, []*logv1.DiskOrder{{Name: "data", Uid: "1-1/data", Made: true}}
+		r.Want.Continues, r.report.Exit = &logv1.Incarnation{Generation: 3, Index: 1}, &Exit{Reason: "Lapsed"}
+		return r
+	}
+	r := unreported()
+	r.deliverReport()
+	wantEqual(t, r.Unclaimed(), false)
+	wantEqual(t, r.newAction(Context{NextID: func() uint64 { return 1 }}, Start).Assignment.Continues.Index, r.report.Instance.Index)
+	for name, change := range map[string]func(*rig){
+		"older files":     func(r *rig) { r.Want.Continues.Index = r.report.Instance.Index + 1 },
+		"other disks":     func(r *rig) { r.report.Disks = []string{"1-9/data"} },
+		"half received":   func(r *rig) { r.report.Arriving = true },
+		"handed over":     func(r *rig) { r.report.HandedOver = 5 },
+		"nothing ordered": func(r *rig) { r.Want.Continues = nil },
+	} {
+		r := unreported()
+		change(r)
+		if r.deliverReport(); !r.Unclaimed() {
+			t.Errorf("%s: the files are continued", name)
+		}
+	}
+}

@@ -299,7 +299,7 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 // isCurrent reports whether the reported instance belongs to the assigned incarnation, or is a
 // stopped predecessor whose files that incarnation reuses.
 func (u *Unit) isCurrent() bool {
-	return u.hasIncarnation(u.Want.GetIncarnation()) || u.Seen.Liveness == Down && u.Want.GetContinues() != nil && u.hasIncarnation(u.Want.Continues)
+	return u.hasIncarnation(u.Want.GetIncarnation()) || isPredecessor(&u.Seen, u.Want)
 }
 
 func (u *Unit) hasIncarnation(i *logv1.Incarnation) bool {
@@ -537,7 +537,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Start)
-	a.Assignment, a.Instance = u.withMadeDisks(w), u.instanceFor(u.attempt)
+	a.Assignment, a.Instance = withPredecessor(u.withMadeDisks(w), &u.Seen), u.instanceFor(u.attempt)
 	a.Restarts, a.AwaitClient = u.restarts, isFirst && awaitsClient(w)
 	if u.needsRestore() {
 		a.Restore = w.Restore
@@ -593,7 +593,7 @@ func (u *Unit) mayRestart() bool {
 // newAction returns an action that does not block later actions.
 func (u *Unit) newAction(c Context, v Verb) *Action {
 	u.removed = u.removed && v != Build && v != Start && v != Receive // these leave files even if they fail
-	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: u.Want, Host: c.Host, Shutdown: c.ShutdownAt != 0}
+	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0}
 }
 
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.

@@ -41,17 +41,12 @@ func (tx *tx) recordDisks(vm *logv1.VM) {
 			vm.Disks = append(vm.Disks, d)
 		}
 	}
+	owndisk.AwaitUnreported(vm)
 	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
 		if owndisk.WaitsForHost(vm) && owndisk.TiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
 			owndisk.Lose(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
 		}
 	}
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk { // bindDisks would replace a disk that the lost host has not reported
-		if owndisk.WaitsForHost(vm) && vm.Placement == nil && vm.HostLoss != nil && d.NodeId != 0 && !owndisk.TiedToHost(d) {
-			d.Made, d.Missing = true, text.LostBeforeReport.With(d.Node)
-		}
-		return d
-	})
 }
 
 // recordTakeOver has the directory of a new VM begin as a copy of one on a host.

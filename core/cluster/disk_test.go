@@ -772,3 +772,32 @@ func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 		t.Error(d.VM("web").Status)
 	}
 }
+
+func TestSourceOfMoveTakesVMOfLostTarget(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(switched)
+	s.fence("bee", epochFenced)
+	if d := s.assigned("ant", "web").Disposal; d == nil || d.All || len(d.Disks) > 0 {
+		t.Fatalf("the source must leave its disk behind, and has the order %v", d)
+	}
+	s.observeOther("web", asRemoved)
+	s.wantHost("web", "ant")
+}
+
+func TestUnreportedDiskIsAwaited(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
+	uid := s.addVM("web", withDisks(replace, "data")).Disks[0].Uid
+	s.fence("ant", epochFenced)
+	s.accept(updateCmd("web", withDisks(logv1.OnHostLoss_ON_HOST_LOSS_WAIT, "data")))
+	s.accept(&logv1.CordonOp{Name: "bee"})
+	s.wantHost("web", "")
+	lost := s.fork()
+	lost.loseHost("ant")
+	lost.wantVM("web", fields{"Status.Reason": "DiskMissing"})
+
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.wantHost("web", "ant")
+	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Uid": uid, "Disks.0.Made": false, "Continues": &logv1.Incarnation{}})
+}

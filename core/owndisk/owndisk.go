@@ -17,8 +17,19 @@ import (
 // only when the new host has reported it.
 func HasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
 
-// TiedToHost reports whether a disk has content, or gets it from a directory of its host.
-func TiedToHost(d *logv1.VMDisk) bool { return HasContent(d) || d.TakeOver != "" }
+// TiedToHost reports whether a disk has or may have content, or gets it from a directory of its host.
+func TiedToHost(d *logv1.VMDisk) bool { return HasContent(d) || d.TakeOver != "" || d.Awaited }
+
+// AwaitUnreported ties a VM to its lost host if the VM has begun to wait only after its release. The guest may
+// have written disks that this host never reported.
+func AwaitUnreported(vm *logv1.VM) {
+	if vm.Placement == nil && vm.HostLoss != nil && WaitsForHost(vm) {
+		Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+			d.Awaited = d.Awaited || d.NodeId != 0 && !TiedToHost(d)
+			return d
+		})
+	}
+}
 
 // HoldsData reports whether a VM may have written data to its host, under its current spec or an
 // earlier one.
@@ -128,6 +139,9 @@ func ContinuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
 			return d.WrittenBy
 		}
 	}
+	if slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Awaited && !HasContent(d) && d.NodeId == node }) {
+		return &logv1.Incarnation{} // any that has the disk
+	}
 	return nil
 }
 
@@ -147,6 +161,7 @@ func Disposal(vm *logv1.VM, node uint64) *logv1.Disposal {
 			case disk.Missing != "": // may be the last copy
 			case disk.NodeId != node && disk.Made:
 				d.Disks = append(d.Disks, disk.Uid)
+			case vm.Placement == nil && !WaitsForHost(vm): // the target is lost, and this host may have to take the VM
 			case disk.NodeId != node && disk.WrittenBy != nil:
 				return nil
 			}

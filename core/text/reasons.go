@@ -152,7 +152,6 @@ var (
 	LongLeaseTooShort  = define("LongLeaseTooShort", "the long lease (%[1]s) must be longer than the lease (%[2]s)", "")
 	LostAfterLiveMove  = define("LostAfterLiveMove",
 		"the disk was handed over for a move, and no host of the restored cluster has the result; the previous host's copy may be older", "")
-	LostBeforeReport  = define("LostBeforeReport", "%[1]s was lost before it had reported the disk", "")
 	CopiesAfterBackup = define("CopiesAfterBackup",
 		"the disk got copies after the backup; 'blixard disk list --left' shows them, and 'blixard disk attach' makes one a volume", "")
 	LostAfterRestore = define("LostAfterRestore",

@@ -28,7 +28,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		}
 	}
 	for _, d := range vm.Disks {
-		if (d.TakeOver != "" || d.Made && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
+		if (d.TakeOver != "" || (d.Made || d.Awaited) && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
 			only = append(only, []uint64{d.NodeId})
 		}
 	}

@@ -53,7 +53,6 @@ func Subscribe(w *world.World, count func(), keepsRunning func(*world.Guest) boo
 	})
 	world.Observe(w, ck.onAction)
 	world.Observe(w, ck.onObserved)
-	world.Observe(w, func(world.ClusterLost) { clear(ck.stops) })
 }
 
 // Others returns the other replicas of a VM's service.

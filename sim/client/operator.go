@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
@@ -214,6 +215,6 @@ func (o *Operator) hasOwningBootEnded() bool {
 
 // awaitsRebootConfirmation reports whether the machine gets no lease until its operator confirms the reboot.
 func (o *Operator) awaitsRebootConfirmation() bool {
-	refused := o.w.Newest.Nodes[o.m.ID].GetHost().GetRefusedBoot()
-	return refused != "" && refused == o.m.BootID && o.hasOwningBootEnded()
+	n := o.w.Newest.Nodes[o.m.ID] // a late Sync of an earlier boot may be the last that was refused
+	return n.GetHost().GetRefusedBoot() != "" && epoch.HasEvent(n, epoch.Refused, o.m.BootID) && o.hasOwningBootEnded()
 }

@@ -20,6 +20,7 @@ import (
 //   - A VM leaves only if it has no data that is only on the host, and another host has room.
 type shutdownsChecker struct {
 	nodes   map[*world.Machine]*nodeShutdown
+	ordered map[[2]uint64]bool       // the daemon and the ID of each Stop during a shutdown
 	stopped map[string]shim.Instance // by uid: the last instance that got a Stop during a shutdown
 }
 
@@ -39,10 +40,15 @@ const (
 )
 
 func (ck *shutdownsChecker) subscribe(w *env) {
-	ck.nodes = map[*world.Machine]*nodeShutdown{}
+	ck.nodes, ck.ordered = map[*world.Machine]*nodeShutdown{}, map[[2]uint64]bool{}
 	eachGeneration(w, func() { ck.stopped = map[string]shim.Instance{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, e.Output.Actions) })
 	on(w, func(e world.GuestStarted) { checkShutDownHost(w, w.Newest.Nodes[e.Guest.Machine.ID]) })
+	on(w, func(e world.StopBegun) {
+		if ck.ordered[[2]uint64{e.Daemon.PID, e.Action.ID}] {
+			ck.stopped[e.Action.Instance.UID] = e.Action.Instance
+		}
+	})
 	onEntry(w, ck.onEntry)
 }
 
@@ -55,11 +61,6 @@ func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actio
 		ck.nodes[m] = s
 	}
 	if s == nil || s.daemon != d.PID {
-		for _, a := range actions { // the request of a shutdown was lost with its daemon, and this one has another cause
-			if a.Verb == vmm.Stop && ck.stopped[a.Instance.UID] == a.Instance && !wasAskedToStop(m, a.Instance) {
-				delete(ck.stopped, a.Instance.UID)
-			}
-		}
 		return
 	}
 	w.checks["shutdowns"]++
@@ -68,7 +69,7 @@ func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actio
 		case vmm.Start, vmm.Receive:
 			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", m.Name, a.Verb, a.Instance)
 		case vmm.Stop:
-			ck.stopped[a.Instance.UID] = a.Instance
+			ck.ordered[[2]uint64{d.PID, a.ID}] = true
 		}
 	}
 	switch st := d.Node.Status().Shutdown; {

@@ -156,6 +156,8 @@ type (
 		Daemon *Daemon
 		Action vmm.Action
 	}
+	// StopBegun has a Stop that has left the queue of its host. A crash of the daemon loses the actions in that queue.
+	StopBegun ActionOrdered
 	// HostObserved has an observation of a host, before its node receives the observation.
 	HostObserved struct {
 		Machine  *Machine
@@ -295,6 +297,7 @@ func (ClusterLost) isEvent()        {}
 func (RestoreBegun) isEvent()       {}
 func (ClusterRestored) isEvent()    {}
 func (ActionOrdered) isEvent()      {}
+func (StopBegun) isEvent()          {}
 func (HostObserved) isEvent()       {}
 func (BuildFailed) isEvent()        {}
 func (PageWritten) isEvent()        {}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -29,6 +30,8 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 		return "is recorded on " + p.Node + ", which has another name"
 	case d == nil:
 		return ""
+	case d.Guest == nil && w.hasRunOnlyAfterBackup(vm, d):
+		return ""
 	case d.Guest == nil:
 		if e := d.Exit; e != nil && st.Reason == "Exited" &&
 			(st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
@@ -48,6 +51,15 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 		return fmt.Sprintf("runs under the lease %+v, and the placement is %v", d.Lease, p)
 	}
 	return w.prebuildMismatch(v, vm)
+}
+
+// hasRunOnlyAfterBackup reports whether a VM had finished in the backup, and the restore has lost the request for its last run.
+func (w *env) hasRunOnlyAfterBackup(vm *logv1.VM, d *world.Dir) bool {
+	if w.Generation == 1 {
+		return false
+	}
+	saved := w.Backup.VMByUID(vm.Uid)
+	return saved != nil && records.HasFinished(saved) && d.RunGeneration < vm.RunGeneration && vm.Status.Attempt == saved.Status.Attempt
 }
 
 // leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.

@@ -21,7 +21,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
-	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile,
+	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile,
 }
 
 const standardProfile = "swarm"
@@ -200,6 +200,13 @@ func votingProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "voting"
 	Voting(&c)
+	return c
+}
+
+// restoringProfile is a swarm that always loses all servers, and is restored from a backup.
+func restoringProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile, c.Mix.Disaster = "restoring", 1+seed%1000
 	return c
 }
 

@@ -21,7 +21,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
-	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile,
+	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile, "lean": leanProfile,
 }
 
 const standardProfile = "swarm"
@@ -207,6 +207,17 @@ func votingProfile(seed uint64) Config {
 func restoringProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile, c.Mix.Disaster = "restoring", 1+seed%1000
+	return c
+}
+
+// leanProfile is a swarm in which all servers except one are only hosts. Without replication, the same time covers
+// more situations of VMs. A third of the seeds have a restore.
+func leanProfile(seed uint64) Config {
+	c := Swarm(seed)
+	if seed%3 == 0 {
+		c = restoringProfile(seed)
+	}
+	c.Profile, c.Servers, c.Hosts = "lean", 1, min(max(c.Hosts+c.Servers-1, 2), 4)
 	return c
 }
 

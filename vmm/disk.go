@@ -76,9 +76,10 @@ func isPredecessor(r *Report, w *logv1.Assignment) bool {
 	if r.Liveness != Down || w.GetContinues() == nil {
 		return false
 	}
+	isHere := func(d *logv1.DiskOrder) bool { return slices.Contains(r.Disks, d.GetUid()) }
 	order := compareIncarnation(r, w.Continues)
 	return order == 0 || order > 0 && compareIncarnation(r, w.Incarnation) < 0 && !r.Arriving && r.HandedOver == 0 &&
-		slices.ContainsFunc(w.Disks, func(d *logv1.DiskOrder) bool { return slices.Contains(r.Disks, d.Uid) })
+		(slices.ContainsFunc(w.Disks, isHere) || slices.ContainsFunc(w.Volumes, func(v *logv1.VolumeConfig) bool { return isHere(v.From) }))
 }
 
 func compareIncarnation(r *Report, i *logv1.Incarnation) int {

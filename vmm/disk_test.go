@@ -106,6 +106,8 @@ func TestUnreportedIncarnationIsContinued(t *testing.T) {
 	r.deliverReport()
 	wantEqual(t, r.Unclaimed(), false)
 	wantEqual(t, r.newAction(Context{NextID: func() uint64 { return 1 }}, Start).Assignment.Continues.Index, r.report.Instance.Index)
+	r.Want.Disks, r.Want.Volumes = nil, []*logv1.VolumeConfig{{From: r.Want.Disks[0]}}
+	wantEqual(t, r.Unclaimed(), false)
 	for name, change := range map[string]func(*rig){
 		"older files":     func(r *rig) { r.Want.Continues.Index = r.report.Instance.Index + 1 },
 		"other disks":     func(r *rig) { r.report.Disks = []string{"1-9/data"} },

@@ -102,19 +102,19 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 			edits = append(edits, e)
 		}
 	}
-	return edits, created, checkAddedDiskSpace(tx.State, vm, old.GetPlacement(), edits)
+	return edits, created, checkAddedDiskSpace(tx.State, vm, old, edits)
 }
 
-// checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The VM's placement p, which may
+// checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The placement of old, which may
 // be nil, does not shrink before the new spec runs.
-func checkAddedDiskSpace(s *State, vm *logv1.VM, p *logv1.Placement, edits []*copies.Edit) *logv1.Response {
+func checkAddedDiskSpace(s *State, vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
 	added := copies.AddedReservations(edits, s.Volume)
-	if p != nil {
-		need := s.specNeed(vm.Spec).DiskMiB
+	if p := old.GetPlacement(); p != nil {
+		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib-convertedMiB(s, old, vm.Spec))
 		if vm.Deallocated {
 			need = reserve.KeptDiskMiB(vm.Spec, need)
 		}
-		added[p.NodeId] += int64(need - min(need, p.DiskMib) + s.addVolumeNeeds(&schedule.Need{}, vm.Spec, nil))
+		added[p.NodeId] += int64(need - p.DiskMib + s.addVolumeNeeds(&schedule.Need{}, vm.Spec, nil))
 	}
 	for _, id := range slices.Sorted(maps.Keys(added)) {
 		if n := s.Node(id); n.GetHost() != nil && added[id] > 0 {
@@ -232,7 +232,17 @@ func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
 }
 
 // renewOwnVolumes replaces the named disks of vm whose volumes are lost with empty ones. The caller must store the modified vm.
-func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
+func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) *logv1.Response {
+	if node := tx.Node(vm.Placement.GetNodeId()); node != nil && len(names) > 0 {
+		added := int64(vm.Placement.DiskMib - tx.VM(vm.Name).Placement.DiskMib) // by this start
+		for _, name := range names {
+			v := ownVolume(tx.State, vm, name)
+			added += int64(reserve.VolumeMiB(v)) - copies.Reservations(v)[node.Id]
+		}
+		if resp := tx.checkDiskSpace(node, uint64(max(added, 0))); resp != nil {
+			return resp
+		}
+	}
 	for i, h := range vm.Volumes {
 		if j := slices.IndexFunc(names, func(name string) bool { return ownVolume(tx.State, vm, name).GetUid() == h.Uid }); j >= 0 {
 			e := copySite(tx.State).Edit(tx.Volume(h.Volume))
@@ -247,6 +257,14 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
 		tx.bindVolumes(vm, node)
 		tx.putRecord(nodeKey(node.Id), node)
 	}
+	return nil
+}
+
+// convertedMiB returns the reserved space of a placed VM's disks that the next spec keeps in volumes, which take their files over.
+func convertedMiB(s *State, old *logv1.VM, next *logv1.VMSpec) uint64 {
+	converted := logv1.Shallow(old.Spec)
+	converted.Volumes = slices.Concat(old.Spec.Volumes, next.Volumes)
+	return min(s.specNeed(old.Spec).DiskMiB-s.specNeed(converted).DiskMiB, old.Placement.DiskMib)
 }
 
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".

@@ -448,15 +448,20 @@ func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
 		spec.Copies, spec.OnHostLoss = copies, 0
 		return spec
 	}
-	capacity := newSite(t).NodeByName("ant").Host.Facts.Capacity.DiskMib
-	for name, specs := range map[string][2]*logv1.VMSpec{
-		"each disk fits alone":         {withSizes(2, 1), withSizes(2, capacity*2/3)},
-		"the running spec keeps space": {withSizes(1, capacity/3), withSizes(2, capacity/3)},
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := newSite(t)
-			s.runVM("db", specs[0])
-			wantEqual(t, s.request(updateCmd("db", specs[1])).GetError().GetReason(), text.NotEnoughDisk.Name)
-		})
-	}
+	s := newSite(t)
+	capacity := s.Node(s.ant).Host.Facts.Capacity.DiskMib
+	s.runVM("db", withSizes(1, capacity/3))
+	s.accept(updateCmd("db", withSizes(2, capacity/3))) // the files of the disks become those of the volumes
+	wantEqual(t, s.Node(s.ant).Host.Allocated.DiskMib, capacity/3*2)
+	wantEqual(t, s.request(updateCmd("db", withSizes(2, capacity*3/5))).GetError().GetReason(), text.NotEnoughDisk.Name)
+}
+
+func TestUpdateDoesNotReuseSpaceOfRunningSpec(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	capacity := s.NodeByName("ant").Host.Facts.Capacity.DiskMib
+	s.editVM("web", fields{"Placement.DiskMib": capacity})
+	s.editNode("ant", fields{"Host.Allocated.DiskMib": capacity})
+	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 10}})
+	spec := statelessSpec(fields{"Volumes": []*logv1.VolumeMount{{Volume: "data"}}, "OnHostLoss": open})
+	s.refuse(updateCmd("web", spec), codePrecondition, text.NotEnoughDisk, "ant", 0, 10)
 }

@@ -41,7 +41,7 @@ func (tx *tx) recordDisks(vm *logv1.VM) {
 			vm.Disks = append(vm.Disks, d)
 		}
 	}
-	owndisk.AwaitUnreported(vm)
+	owndisk.AwaitUnreported(vm, tx.VM(vm.Name))
 	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
 		if owndisk.WaitsForHost(vm) && owndisk.TiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
 			owndisk.Lose(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
@@ -260,6 +260,10 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	if len(names) == 0 {
 		return nil
 	}
+	lost := slices.DeleteFunc(slices.Clone(names), func(d string) bool { return !copySite(tx.State).IsLost(ownVolume(tx.State, vm, d)) })
+	if resp := renewOwnVolumes(tx, vm, lost); resp != nil {
+		return resp
+	}
 	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if slices.Contains(names, d.Name) {
 			d = tx.newDisk(vm, d.Name)
@@ -267,7 +271,6 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		}
 		return d
 	})
-	renewOwnVolumes(tx, vm, slices.DeleteFunc(slices.Clone(names), func(d string) bool { return !copySite(tx.State).IsLost(ownVolume(tx.State, vm, d)) }))
 	tx.addEvent("DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }

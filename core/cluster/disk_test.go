@@ -781,6 +781,10 @@ func TestSourceOfMoveTakesVMOfLostTarget(t *testing.T) {
 	if d := s.assigned("ant", "web").Disposal; d == nil || d.All || len(d.Disks) > 0 {
 		t.Fatalf("the source must leave its disk behind, and has the order %v", d)
 	}
+	returned, written := s.fork(), s.VM("web").Disks[0].WrittenBy
+	returned.apply(returned.bootOf("bee", "boot-bee"))
+	wantFields(t, returned.assigned("bee", "web"), fields{"Continues": written})
+
 	s.observeOther("web", asRemoved)
 	s.wantHost("web", "ant")
 }
@@ -790,6 +794,7 @@ func TestUnreportedDiskIsAwaited(t *testing.T) {
 	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	uid := s.addVM("web", withDisks(replace, "data")).Disks[0].Uid
 	s.fence("ant", epochFenced)
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
 	s.accept(updateCmd("web", withDisks(logv1.OnHostLoss_ON_HOST_LOSS_WAIT, "data")))
 	s.accept(&logv1.CordonOp{Name: "bee"})
 	s.wantHost("web", "")

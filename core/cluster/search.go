@@ -127,7 +127,7 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 		switch uid := reportedUID(d, f); {
 		case uid != "":
 			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
-		case !owndisk.TiedToHost(d) && f.HandedOver == 0: // the disk was never created
+		case !owndisk.HasContent(d) && d.TakeOver == "" && f.HandedOver == 0: // the disk was never created
 			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
 		}
 		return d

@@ -254,6 +254,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		}
 		return vmResponse(vm)
 	}
+	vm.Placement.DiskMib -= min(convertedMiB(tx.State, old, vm.Spec), vm.Placement.DiskMib)
 	tx.resizePlacement(vm, clone(vm.Placement))
 	n := reaccount(tx.State, vm)
 	tx.bindVolumes(vm, n)

@@ -34,7 +34,7 @@ func Anchor(vm *logv1.VM) uint64 {
 		return 0
 	}
 	for _, d := range vm.Disks {
-		if (d.Made || d.WrittenBy != nil) && d.Missing == "" && vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		if (d.Made || d.WrittenBy != nil || d.Awaited) && d.Missing == "" && vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 			return d.NodeId
 		}
 	}

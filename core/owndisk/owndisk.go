@@ -21,9 +21,9 @@ func HasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
 func TiedToHost(d *logv1.VMDisk) bool { return HasContent(d) || d.TakeOver != "" || d.Awaited }
 
 // AwaitUnreported ties a VM to its lost host if the VM has begun to wait only after its release. The guest may
-// have written disks that this host never reported.
-func AwaitUnreported(vm *logv1.VM) {
-	if vm.Placement == nil && vm.HostLoss != nil && WaitsForHost(vm) {
+// have written disks that this host never reported. old is the VM with its previous spec, or nil.
+func AwaitUnreported(vm, old *logv1.VM) {
+	if vm.Placement == nil && old != nil && !WaitsForHost(old) && WaitsForHost(vm) {
 		Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Awaited = d.Awaited || d.NodeId != 0 && !TiedToHost(d)
 			return d
@@ -135,7 +135,7 @@ func Advice(vm *logv1.VM, missing []*logv1.VMDisk) string {
 func ContinuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
 	p := records.PlacementOn(vm, node)
 	for _, d := range vm.Disks {
-		if d.Made && d.NodeId == node && d.WrittenBy != nil && !records.SameIncarnation(d.WrittenBy, p.Incarnation) {
+		if d.NodeId == node && d.WrittenBy != nil && !records.SameIncarnation(d.WrittenBy, p.Incarnation) {
 			return d.WrittenBy
 		}
 	}
@@ -161,7 +161,7 @@ func Disposal(vm *logv1.VM, node uint64) *logv1.Disposal {
 			case disk.Missing != "": // may be the last copy
 			case disk.NodeId != node && disk.Made:
 				d.Disks = append(d.Disks, disk.Uid)
-			case vm.Placement == nil && !WaitsForHost(vm): // the target is lost, and this host may have to take the VM
+			case vm.Placement.GetIncarnation().GetIndex() != vm.Migration.Id: // the target was lost, and this host may have to take the VM
 			case disk.NodeId != node && disk.WrittenBy != nil:
 				return nil
 			}

@@ -13,8 +13,9 @@ var errBadSector = errors.New("input/output error")
 
 // memoryCopy fails to read the byte '!'.
 type memoryCopy struct {
-	data  []byte
-	label *logv1.CopyLabel
+	data    []byte
+	label   *logv1.CopyLabel
+	written int // bytes
 }
 
 func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
@@ -25,7 +26,7 @@ func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
 }
 
 func (c *memoryCopy) Write(offset, _ uint64, data []byte) error {
-	copy(c.data[offset:], data)
+	c.written += copy(c.data[offset:], data)
 	return nil
 }
 
@@ -77,6 +78,12 @@ func TestBadSectorOfTheWriterLeavesAWholeMirrorUnchanged(t *testing.T) {
 	}
 	if mirror, err := catchUp(t, "nnnnnnnn", old); err != nil || mirror.label.Partial || string(mirror.data) != "ngnnnnnn" {
 		t.Errorf("without a bad sector, the mirror has %q with the label %v (%v)", mirror.data, mirror.label, err)
+	}
+}
+
+func TestReturningCopyReceivesOnlyChanges(t *testing.T) {
+	if mirror, err := catchUp(t, "ooooonoo", "oooooooo"); err != nil || string(mirror.data) != "ogooonoo" || mirror.written != 2 {
+		t.Errorf("the mirror has %q after %d written bytes, want 2 (%v)", mirror.data, mirror.written, err)
 	}
 }
 

@@ -255,7 +255,7 @@ func (v *vm) readExit() *vmm.Exit {
 		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "the guest has not arrived: " + e.Message}
 		}
-		if v.rec.Loading && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
+		if v.rec.Loading && !isEndedByHost(e) {
 			e = interruptedExit
 		}
 		return e

@@ -27,6 +27,11 @@ const templateTimeout = 3 * time.Minute
 // interruptedExit is the exit of an instance whose daemon ended while record.Loading was set. The VM restarts without a failure.
 var interruptedExit = &vmm.Exit{Code: 1, Reason: driver.Interrupted, Message: "the daemon ended while the VM started from a template"}
 
+// isEndedByHost reports whether an exit, which may be nil, has a cause outside of the guest and its template.
+func isEndedByHost(e *vmm.Exit) bool {
+	return e != nil && (e.Reason == driver.Killed || e.Reason == driver.Lapsed || e.Reason == vmm.HostShutdown)
+}
+
 // openTemplate returns the template for a start, or nil if the VM must boot.
 func openTemplate(ctx context.Context, v *vm, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
 	q, ok := d.(*qemu.Driver)
@@ -88,10 +93,13 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	}
 	refused := errors.As(err, new(agent.Error)) // the agent then never runs the program
 	v.rec.Loading = v.rec.Loading || refused
-	ended := parent.Err() == nil && v.waitForExit(driver.RequestTimeout)
+	ended := !refused && parent.Err() == nil && v.waitForExit(driver.RequestTimeout)
 	crashed := ended && v.rec.Exit != nil && (v.rec.Exit.Reason == driver.Panicked || v.rec.Exit.Reason == driver.Interrupted && !v.wasOOMKilled())
 	if connected && (refused || crashed || ctx.Err() == context.DeadlineExceeded) { // the host causes the other errors
 		v.h.templates.Discard(v.rec.Template)
+	}
+	if ended && isEndedByHost(v.rec.Exit) {
+		return nil // the report has the cause, and Plan decides about another start
 	}
 	if ended && !v.rec.Loading {
 		return nil // the program may have run, as a short one that ends before its guest responds

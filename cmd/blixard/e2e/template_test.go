@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -46,15 +47,17 @@ func templatesOf(n *Node) []string {
 }
 
 // checkOwnIdentities fails without the reseed, because the boot id has the first random bytes of a guest.
+// If no clock were set, all guests would have the boot time of their template.
 func checkOwnIdentities(c *Cluster, image string) {
-	const script = `date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id /sys/class/net/eth0/address; hostname; hostname -i; od -An -N8 -tx8 /dev/urandom`
+	const script = `date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id /sys/class/net/eth0/address; hostname; hostname -i; od -An -N8 -tx8 /dev/urandom
+		sed -n "s/^btime //p" /proc/stat; sleep 2`
 	seen := map[string]bool{}
 	for _, name := range []string{"a", "b", "c"} {
 		c.runIdle(name, image)
 		c.restartFromTemplate(name)
 		before := time.Now().Unix()
 		values := strings.Fields(c.Must("exec", name, "sh", "-c", script))
-		if now := orPanic(strconv.ParseInt(values[0], 10, 64)); now < before-60 || len(values) != 7 {
+		if now := orPanic(strconv.ParseInt(values[0], 10, 64)); now < before-60 || now > time.Now().Unix() || len(values) != 8 {
 			c.t.Errorf("at %d, %s has %q", before, name, values)
 		}
 		for _, v := range values[1:] {
@@ -179,6 +182,25 @@ func TestStartFromTemplateSurvivesFaults(t *testing.T) {
 		t.Logf("killed with loading=%t: from the template: %t", loading, c.isFromTemplate("a"))
 	}
 	own := templatesOf(n)[0]
+	start(func() { // SIGTERM to a shim is not a fault of the template
+		go c.Run("--no-wait", "vm", "start", "a")
+		for end := time.Now().Add(time.Minute); time.Now().Before(end) && len(n.RunningVMs()) == 0; {
+			time.Sleep(time.Millisecond)
+		}
+		for _, s := range n.RunningVMs() {
+			orPanic(0, syscall.Kill(s.Shim.PID, syscall.SIGTERM))
+		}
+		c.Eventually(bootTimeout, "a runs again", func() error {
+			if r := c.Run("exec", "a", "true"); r.code != 0 {
+				return errors.New("exec has failed")
+			}
+			return nil
+		})
+		n.Stop()
+	})
+	if !c.isFromTemplate("a") || !fileExists(own) {
+		t.Error("the template was not used again after a SIGTERM")
+	}
 	c.runIdle("other", registry.Image("debian:12"), "-m", "192m")
 	c.restartFromTemplate("other")
 	start(func() {

@@ -44,9 +44,10 @@ type Store struct {
 	log    *slog.Logger
 	wanted chan Recipe
 
-	mu      sync.Mutex
-	loaded  map[string]*Template
-	blocked map[string]time.Time // until when a template is not created again
+	mu       sync.Mutex
+	loaded   map[string]*Template
+	blocked  map[string]time.Time // until when a template is not created again
+	failures map[string]int
 }
 
 const (
@@ -63,7 +64,10 @@ var fileName = regexp.MustCompile(`^[0-9a-f]{32}\.template$`)
 
 // NewStore returns the store in dir. Only Run creates templates.
 func NewStore(dir string, log *slog.Logger) *Store {
-	return &Store{dir: dir, log: log, wanted: make(chan Recipe, template.MaxCount), loaded: map[string]*Template{}, blocked: map[string]time.Time{}}
+	return &Store{
+		dir: dir, log: log, wanted: make(chan Recipe, template.MaxCount),
+		loaded: map[string]*Template{}, blocked: map[string]time.Time{}, failures: map[string]int{},
+	}
 }
 
 func (s *Store) pathOf(name string) string { return filepath.Join(s.dir, name+".template") }
@@ -118,12 +122,15 @@ func (s *Store) open(ctx context.Context, r Recipe) (t *Template, err error) {
 	return newTemplate(r.Name, t.memory, t.State)
 }
 
-// Discard deletes a template from which a VM has failed to start. The next one is created after a delay.
+// Discard deletes a template from which a VM has failed to start. The next one is created after a delay, which doubles each time.
 func (s *Store) Discard(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.remove(name)
-	s.blocked[name] = time.Now().Add(retryDelay)
+	if time.Now().After(s.blocked[name]) { // many VMs may have failed with the same file
+		s.blocked[name] = time.Now().Add(retryDelay << min(s.failures[name], 9))
+		s.failures[name]++
+	}
 }
 
 func (s *Store) unload(name string) {

@@ -75,3 +75,16 @@ func TestDirectoryOfOtherUsersIsRefused(t *testing.T) {
 		t.Error("the directory is used")
 	}
 }
+
+func TestDelayGrowsWithEachDiscardedTemplate(t *testing.T) {
+	s, r := newTestStore(t, false)
+	for _, want := range []time.Duration{retryDelay, 2 * retryDelay, 4 * retryDelay} {
+		clear(s.blocked)
+		before := time.Now()
+		s.Discard(r.Name)
+		s.Discard(r.Name)
+		if until := s.blocked[r.Name]; until.Sub(before) < want || time.Until(until) > want {
+			t.Errorf("the delay is %v, want %v", until.Sub(before), want)
+		}
+	}
+}

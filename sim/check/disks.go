@@ -260,8 +260,13 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 			continue
 		}
 		for _, d := range c.Old.GetSpec().GetImage().GetDisks() {
-			isImage := c.Old.Spec.GetImage().Program != nil && d.Name == "root" && d.ReadOnly && d.Source != nil // has no bytes of the VM
-			isKept := func(o *logv1.Disk) bool { return o.Name == d.Name && (isImage || o.SizeMib >= d.SizeMib) }
+			isImage := c.Old.Spec.GetImage().Program != nil && d.ReadOnly && d.Source != nil // has no bytes of the VM
+			if isImage && strings.HasPrefix(d.Name, "files-") {
+				continue // the copy for a mount goes with that mount
+			}
+			isKept := func(o *logv1.Disk) bool {
+				return o.Name == d.Name && (isImage && d.Name == "root" || o.SizeMib >= d.SizeMib)
+			}
 			if !slices.ContainsFunc(c.New.Spec.GetImage().GetDisks(), isKept) {
 				w.FailRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec", n.Index, c.Name, d.Name)
 			}

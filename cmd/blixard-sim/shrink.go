@@ -102,7 +102,7 @@ func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patienc
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 	defer func() { s.timedOut = ctx.Err() != nil }()
-	return shrink.Reduce(t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
+	return shrink.Reduce(ctx, t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
 		for at := 0; at < len(list) && ctx.Err() == nil && (s.cpuLimit == 0 || s.cpuUsed < s.cpuLimit); at += s.jobs {
 			some := list[at:min(at+s.jobs, len(list))]
 			s.tried += len(some)

@@ -9,6 +9,7 @@ package shrink
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"reflect"
 	"slices"
@@ -32,9 +33,9 @@ type Trial func([]sim.Transcript) (int, sim.Result)
 
 // Reduce reduces a transcript while it keeps the failure in failed. width is the number of
 // candidates per trial. patience is their Config.Patience: if it is shorter than the real limit, the
-// caller must verify the result with that limit.
-func Reduce(t sim.Transcript, failed sim.Result, width int, patience time.Duration, try Trial) (sim.Transcript, sim.Result) {
-	s := &shrinker{current: t, failed: failed, width: max(width, 1), patience: patience, try: try}
+// caller must verify the result with that limit. When ctx ends, Reduce returns the smallest transcript so far.
+func Reduce(ctx context.Context, t sim.Transcript, failed sim.Result, width int, patience time.Duration, try Trial) (sim.Transcript, sim.Result) {
+	s := &shrinker{current: t, failed: failed, width: max(width, 1), patience: patience, try: try, isOver: func() bool { return ctx.Err() != nil }}
 	s.runPasses()
 	return s.current, s.failed
 }
@@ -89,6 +90,7 @@ type shrinker struct {
 	failed  sim.Result
 	width   int
 	try     Trial
+	isOver  func() bool
 
 	patience time.Duration
 }
@@ -163,7 +165,7 @@ func (s *shrinker) removeSteps() bool {
 // returns the candidate for a range, and a function to call if it is adopted.
 func (s *shrinker) deltaDebug(n int, without func(from, to int) (sim.Transcript, func())) (changed bool) {
 	for size := n; size > 0; size = min(size/2, n) {
-		for at := 0; at < n; {
+		for at := 0; at < n && !s.isOver(); {
 			var list []sim.Transcript
 			var pieces [][2]int
 			var taken []func()
@@ -209,7 +211,7 @@ func withOtherSeeds(t sim.Transcript, part int) []sim.Transcript {
 
 // applyEdits adopts candidates from ways until none of them fails any more.
 func (s *shrinker) applyEdits(ways func(sim.Transcript) []sim.Transcript) (changed bool) {
-	for again := true; again; {
+	for again := true; again && !s.isOver(); {
 		again = false
 		list := ways(s.current)
 		for len(list) > 0 && !again {
@@ -332,7 +334,7 @@ func rounderTimes(t sim.Transcript) (list []sim.Transcript) {
 				v.Config.Script[i] = fault.Step{At: s.At.Round(unit), Fault: roundDurations(s.Fault, unit)}
 			}
 			slices.SortStableFunc(v.Config.Script, func(a, b fault.Step) int { return cmp.Compare(a.At, b.At) })
-			if fmt.Sprint(v.Config.Script) == fmt.Sprint(t.Config.Script) {
+			if fmt.Sprint(v.Config.Script[from:to]) == fmt.Sprint(t.Config.Script[from:to]) {
 				return // it is as round as that already
 			}
 			list = append(list, v)

@@ -1,6 +1,7 @@
 package shrink
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -52,7 +53,7 @@ func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 		needed = slices.Compact(needed)
 		trials := 0
 		try := trialNeeding(needed)
-		small, r := Reduce(story, sim.Result{
+		small, r := Reduce(t.Context(), story, sim.Result{
 			Failure: &world.Failure{Promise: "p", Phase: "healed", At: time.Hour},
 		}, 2, 0, func(list []sim.Transcript) (int, sim.Result) {
 			trials += len(list)
@@ -79,7 +80,7 @@ func TestShrinkKeepsUntriedSteps(t *testing.T) {
 	}, {At: time.Second, Fault: fault.Crash{Node: 2, After: time.Second}}}}}
 	mix := sim.CalmMix()
 	story.Config.Mix = &mix
-	small, _ := Reduce(story, sim.Result{Failure: &world.Failure{At: time.Minute}}, 1, 0, func([]sim.Transcript) (int, sim.Result) { return -1, sim.Result{} })
+	small, _ := Reduce(t.Context(), story, sim.Result{Failure: &world.Failure{At: time.Minute}}, 1, 0, func([]sim.Transcript) (int, sim.Result) { return -1, sim.Result{} })
 	if fmt.Sprint(small.Config.Script) != fmt.Sprint(story.Config.Script) {
 		t.Errorf("something was left out that nobody tried:\n%s", small)
 	}
@@ -124,4 +125,18 @@ func TestSimplifiedUpdateKeepsRevisionLabel(t *testing.T) {
 	if got, want := fault.String(f), "(Call c1 Update vm1 labels.revision=562)"; got != want {
 		t.Errorf("the simplest is %s, want %s", got, want)
 	}
+}
+
+func TestShrinkBuildsNoCandidatesAfterItsTime(t *testing.T) {
+	mix := sim.CalmMix()
+	story := sim.Transcript{Config: sim.Config{Mix: &mix, Script: slices.Repeat([]fault.Step{{At: 1234567, Fault: fault.Crash{Node: 1, After: time.Minute}}}, 50)}}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	Reduce(ctx, story, sim.Result{Failure: &world.Failure{At: time.Minute}}, 1, 0, func([]sim.Transcript) (int, sim.Result) {
+		if ctx.Err() != nil {
+			t.Fatal("a trial follows the end of the time")
+		}
+		cancel()
+		return -1, sim.Result{}
+	})
 }

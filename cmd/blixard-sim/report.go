@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -97,21 +96,6 @@ var migrationCheckers = []string{"migrations", "copies", "placed", "capacity", "
 
 func (t *soakTotals) percentOfRuns(runs int) string {
 	return fmt.Sprintf("%.1f%%", 100*float64(runs)/float64(max(t.runs, 1)))
-}
-
-// printCoverage prints how often each fault, probe and checker was active, and in which share of the
-// seeds. The rarest come first.
-func (t *soakTotals) printCoverage(out io.Writer) {
-	list := func(title string, names []string, count, runs map[string]int) {
-		fmt.Fprintf(out, "%-28s %9s %8s\n", title, "times", "in seeds")
-		slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(runs[a], runs[b]), cmp.Compare(a, b)) })
-		for _, name := range names {
-			fmt.Fprintf(out, "  %-26s %9d %8s\n", name, count[name], t.percentOfRuns(runs[name]))
-		}
-	}
-	list("fault", fault.Required(), t.faults, t.faultsRuns)
-	list("situation", t.probeNames(), t.faults, t.faultsRuns)
-	list("checker", slices.Clone(check.Names), t.checks, t.checksRuns)
 }
 
 // probeNames returns the entries of t.faults that are not faults. They mark rare code paths that

@@ -25,7 +25,7 @@ func soakCommand(args []string) int {
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
 	twice := f.Uint64("twice", 20, "run every Nth seed twice, and compare the runs (0: none)")
 	out := f.String("out", "", "shrink each failure, and write its transcript and its page to this directory")
-	reportFile := f.String("report", "", "write a report to this file")
+	reportFile := f.String("report", "", "write a report to this file, with the counts of all faults and checks")
 	if f.Parse(args) != nil {
 		return 2
 	}
@@ -46,7 +46,7 @@ func soakCommand(args []string) int {
 		if r.Failure != nil {
 			fmt.Printf("BROKEN: seed %d, profile %s: %s\n", r.Seed, r.Profile, r.Failure.Promise)
 		}
-		if time.Since(shown) > 10*time.Second {
+		if time.Since(shown) > max(10*time.Second, time.Since(start)/5) {
 			shown = time.Now()
 			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n",
 				t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
@@ -55,9 +55,6 @@ func soakCommand(args []string) int {
 	})
 	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n",
 		t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
-	if len(t.failed) == 0 {
-		t.printCoverage(os.Stdout)
-	}
 	if *reportFile != "" {
 		if err := writeReport(*reportFile, &t, time.Since(start)); err != nil {
 			return reportError(err)

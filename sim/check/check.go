@@ -45,7 +45,7 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
-	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
+	"delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
 	"quorum", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread",
 	"starts", "states", "status", "templates", "texts", "undisturbed", "updates", "volumes", "votes", "watch", "witness",
@@ -58,7 +58,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 	// layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
-		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &logsChecker{}, &statesChecker{},
+		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},

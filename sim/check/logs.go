@@ -56,21 +56,19 @@ func (ck *logsChecker) onDurableEntry(w *env, m *world.Machine, d *disk.Disk, ke
 }
 
 // termOf reads an entry's term out of its encoding.
-func termOf(entry []byte) (term uint64) {
-	for len(entry) > 0 {
-		n, kind, size := protowire.ConsumeTag(entry)
+func termOf(entry []byte) uint64 { return varintField(entry, 2) }
+
+// varintField returns a number of an encoded message, or 0.
+func varintField(message []byte, field protowire.Number) uint64 {
+	for {
+		n, _, size := protowire.ConsumeField(message)
 		if size < 0 {
-			break
+			return 0
 		}
-		if n == 2 {
-			term, _ = protowire.ConsumeVarint(entry[size:])
-			return term
+		if n == field {
+			value, _ := protowire.ConsumeVarint(message[protowire.SizeTag(n):])
+			return value
 		}
-		skip := protowire.ConsumeFieldValue(n, kind, entry[size:])
-		if skip < 0 {
-			break
-		}
-		entry = entry[size+skip:]
+		message = message[size:]
 	}
-	return term
 }

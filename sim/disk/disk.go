@@ -155,7 +155,8 @@ func (d *Disk) Image() core.Image {
 	var img core.Image
 	for t := range d.tables {
 		for _, k := range slices.Sorted(maps.Keys(d.tables[t])) {
-			img[t] = append(img[t], core.KV{Key: []byte(k), Value: bytes.Clone(d.tables[t][k])})
+			op := core.Op{Table: core.Table(t), Key: []byte(k), Value: bytes.Clone(d.tables[t][k])}
+			img[t] = append(img[t], core.KV{Key: op.Key, Value: mutateRead(op)})
 		}
 	}
 	for _, kv := range d.log {

@@ -20,7 +20,7 @@ func (d *Disk) Mutate(b core.Batch) core.Batch {
 		slices.Reverse(b.Ops)
 	case mutant.On("RestoreMerges"):
 		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool { return op.Table == core.State && op.Range })
-	case mutant.On("VoteForgotten"):
+	case mutant.On("VoteNotStored"):
 		b.Ops = slices.Clone(b.Ops)
 		for i, op := range b.Ops {
 			if hard := hardState(op); hard != nil {
@@ -40,6 +40,16 @@ func (d *Disk) Mutate(b core.Batch) core.Batch {
 		})
 	}
 	return b
+}
+
+// mutateRead changes a value that a starting node reads.
+func mutateRead(op core.Op) []byte {
+	if mutant.On("VoteForgotten") && hardState(op) != nil {
+		hard := hardState(op)
+		hard.Vote = nil
+		return logv1.Encode(hard)
+	}
+	return op.Value
 }
 
 // mutateLoss returns the part of a lost batch that survives a crash. Without a planted bug, that is

@@ -23,6 +23,7 @@ const (
 	conditions   = "a condition is checked"
 	states       = "equal state at equal index"
 	leaders      = "one leader a term"
+	durable      = "a message claims only what is durable"
 	logs         = "logs match"
 	capacity     = "capacity is never exceeded"
 	ledger       = "the ledger is the sum of the VMs"

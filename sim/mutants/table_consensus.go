@@ -19,14 +19,18 @@ var consensusBugs = []Mutant{
 	// The disk, and Raft's use of it.
 	{
 		Name: "AnswersBeforeSync", What: "what claims that entries are durable leaves before they are",
-		Caught: []string{panics, lost, states, leaders, logs, histories, opens}, Harder: sim.SlowDisksAndCrashes,
+		Caught: []string{durable},
 	},
 	{
 		Name: "EarlyAck", What: "the disk says durable before it is",
-		Caught: []string{panics, lost, states, leaders, logs, histories, opens, stops}, Harder: sim.SlowDisksAndCrashes,
+		Caught: []string{durable},
 	},
 	{
-		Name: "VoteForgotten", What: "the vote of a server is not stored",
+		Name: "VoteNotStored", What: "the vote of a server is not stored",
+		Caught: []string{durable},
+	},
+	{
+		Name: "VoteForgotten", What: "a server that starts ignores its stored vote",
 		Caught: []string{leaders}, Story: votesTwice,
 	},
 	{
@@ -43,7 +47,7 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "BatchOutOfOrder", What: "the operations of a batch take effect in the wrong order",
-		Caught: []string{opens, panics, states, logs, lost}, Harder: sim.Crashes,
+		Caught: []string{opens, panics, states, logs, lost, durable}, Harder: sim.Crashes,
 	},
 	{
 		Name: "AppliedApart", What: "the applied index is in another transaction than what was applied",

@@ -149,3 +149,10 @@ func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
 	s.suspect("ant", true)
 	wantEqual(t, service.InService(s.Shown(s.VM("web"))), false)
 }
+
+func TestDrainAwaitsReportOfReturnedReplica(t *testing.T) {
+	s := webScene(t, replicaSpec("web"))
+	s.observe("web", asServing)
+	vm := edited(s.VM("web"), fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "HostReturned"})
+	wantEqual(t, service.ReliefFor(vm, nil).Await, "web")
+}

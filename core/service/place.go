@@ -38,6 +38,9 @@ type Relief struct {
 
 // ReliefFor keeps a drain from stopping the last healthy replica. others are the other replicas, from State.Shown.
 func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
+	if st := vm.GetStatus(); StateOf(vm) == starting && st.GetReason() == "HostReturned" && st.Replica >= portless {
+		return Relief{Await: vm.Name} // the guest may still serve under a long lease, as the next report shows
+	}
 	if StateOf(vm) < portless {
 		return Relief{}
 	}

@@ -141,7 +141,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 	for _, e := range edits {
 		v := e.Volume
 		hosts := Startable(v)
-		best := cmp.Or(g.Host, edits[0].Volume.NodeId)
+		best := s.mainHost(g, edits)
 		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
 		switch {
 		case g.mayOpen(v), v.NodeId == g.Host && !hasLostWriter(v):
@@ -163,10 +163,27 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 	}
 }
 
+// mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
+func (s Site) mainHost(g Group, edits []*Edit) uint64 {
+	var member uint64
+	for _, e := range edits {
+		n := s.Node(e.Volume.NodeId)
+		if !isMember(n) {
+			continue
+		}
+		if !slices.ContainsFunc(edits, func(o *Edit) bool {
+			return o.Volume.NodeId != n.Id && On(o.Volume, n.Id) == nil && hasOtherFile(o.Volume, n)
+		}) {
+			return cmp.Or(g.Host, n.Id)
+		}
+		member = cmp.Or(member, n.Id)
+	}
+	return cmp.Or(g.Host, member, edits[0].Volume.NodeId)
+}
+
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
 func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
-	first := max(0, slices.IndexFunc(edits, func(e *Edit) bool { return isMember(s.Node(e.Volume.NodeId)) }))
-	hosts, wanted := []uint64{cmp.Or(g.Host, edits[first].Volume.NodeId)}, 0
+	hosts, wanted := []uint64{s.mainHost(g, edits)}, 0
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {

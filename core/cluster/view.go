@@ -31,10 +31,17 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm.PortConflicts = conflicts
 	}
 	n := s.Node(vm.GetPlacement().GetNodeId())
-	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed || n.Host.Shutdown.GetComplete() && s.Refused(n) == "" {
+	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed {
 		return vm
 	}
 	st, refused := vm.GetStatus(), s.Refused(n)
+	if n.Host.Shutdown.GetComplete() && refused == "" {
+		if st.GetPhase() == logv1.Phase_PHASE_PENDING && st.Reason != hostShutdown { // a start was ordered after the last report
+			vm = clone(vm)
+			vm.Status.Reason, vm.Status.Message = hostShutdown, text.NodeShutDown.With()
+		}
+		return vm
+	}
 	switch st.GetPhase() {
 	case logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED:
 		return vm

@@ -67,3 +67,10 @@ func TestHostHasNoRightToRunDeallocatedVM(t *testing.T) {
 	web := s.VM("web")
 	wantValues(t, []bool{web.Deallocated, s.PlacedAs(web.Placement.NodeId, web.Uid, web.Placement.Incarnation)}, true, false)
 }
+
+func TestStartOnShutDownHostShowsTheShutdown(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "StartAsked"})
+	s.editNode("ant", fields{"Host.Shutdown": &logv1.Shutdown{Index: 1, Complete: true}, "Host.Suspect": true})
+	wantFields(t, s.Shown(s.VM("web")), fields{"Status.Reason": hostShutdown})
+}

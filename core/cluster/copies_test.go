@@ -465,3 +465,11 @@ func TestUpdateDoesNotReuseSpaceOfRunningSpec(t *testing.T) {
 	spec := statelessSpec(fields{"Volumes": []*logv1.VolumeMount{{Volume: "data"}}, "OnHostLoss": open})
 	s.refuse(updateCmd("web", spec), codePrecondition, text.NotEnoughDisk, "ant", 0, 10)
 }
+
+func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
+	s := newSite(t)
+	v := s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}}).GetVolume()
+	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	news := s.UnrecordedVolumes(s.ant, &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copy + 1}}})
+	wantEqual(t, slices.Contains(news.GetGone(), v.Uid), true)
+}

@@ -20,8 +20,13 @@ import (
 //   - A VM leaves only if it has no data that is only on the host, and another host has room.
 type shutdownsChecker struct {
 	nodes   map[*world.Machine]*nodeShutdown
-	ordered map[[2]uint64]bool       // the daemon and the ID of each Stop during a shutdown
+	ordered map[stopID]bool          // during a shutdown
 	stopped map[string]shim.Instance // by uid: the last instance that got a Stop during a shutdown
+}
+
+type stopID struct {
+	instance       shim.Instance
+	daemon, action uint64
 }
 
 // nodeShutdown is the shutdown that a daemon has learned of.
@@ -40,12 +45,12 @@ const (
 )
 
 func (ck *shutdownsChecker) subscribe(w *env) {
-	ck.nodes, ck.ordered = map[*world.Machine]*nodeShutdown{}, map[[2]uint64]bool{}
+	ck.nodes, ck.ordered = map[*world.Machine]*nodeShutdown{}, map[stopID]bool{}
 	eachGeneration(w, func() { ck.stopped = map[string]shim.Instance{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, e.Output.Actions) })
 	on(w, func(e world.GuestStarted) { checkShutDownHost(w, w.Newest.Nodes[e.Guest.Machine.ID]) })
 	on(w, func(e world.StopBegun) {
-		if ck.ordered[[2]uint64{e.Daemon.PID, e.Action.ID}] {
+		if ck.ordered[stopID{e.Action.Instance, e.Daemon.PID, e.Action.ID}] {
 			ck.stopped[e.Action.Instance.UID] = e.Action.Instance
 		}
 	})
@@ -69,7 +74,7 @@ func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actio
 		case vmm.Start, vmm.Receive:
 			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", m.Name, a.Verb, a.Instance)
 		case vmm.Stop:
-			ck.ordered[[2]uint64{d.PID, a.ID}] = true
+			ck.ordered[stopID{a.Instance, d.PID, a.ID}] = true
 		}
 	}
 	switch st := d.Node.Status().Shutdown; {

@@ -156,7 +156,7 @@ type (
 		Daemon *Daemon
 		Action vmm.Action
 	}
-	// StopBegun has a Stop that has left the queue of its host. A crash of the daemon loses the actions in that queue.
+	// StopBegun has a Stop that has left the queue of its host, and has found a process. A crash of the daemon empties that queue.
 	StopBegun ActionOrdered
 	// HostObserved has an observation of a host, before its node receives the observation.
 	HostObserved struct {

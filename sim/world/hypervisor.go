@@ -205,7 +205,9 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 	case vmm.Unsend:
 		d.unsendVM(a, dir)
 	case vmm.Stop:
-		Emit(m.w, StopBegun{d, a})
+		if dir != nil && dir.HasProcess() {
+			Emit(m.w, StopBegun{d, a})
+		}
 		if dir != nil && dir.Guest != nil && (dir.HandedOver != 0 || dir.Guest.Incoming != 0) {
 			dir.KillProcesses() // the guest must not run, not even to shut down
 			d.finishAction(o.uid, a.ID, "")

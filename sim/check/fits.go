@@ -24,7 +24,11 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		case 0:
 			disk += fit.ReservedMiB(vol, vol.GetSpec().GetSizeMib())
 		default:
-			only = append(only, hostsOf(v, vm, vol))
+			hosts := hostsOf(v, vm, vol)
+			if now && len(hosts) > 1 && vol.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED { // convergence requires an end of the failure
+				hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == vol.NodeId })
+			}
+			only = append(only, hosts)
 		}
 	}
 	for _, d := range vm.Disks {

@@ -230,8 +230,10 @@ func (w *env) listMismatches() (why []string) {
 // awaitsTarget reports whether a machine keeps the disks of a VM after a live migration. The source
 // keeps them until the target has reported that it has them. Here the target stays broken.
 func (w *env) awaitsTarget(vm *logv1.VM, m *world.Machine) bool {
-	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && vm.Migration.Other.GetNodeId() == m.ID &&
-		slices.Contains(w.StillBroken, w.ByID(vm.GetPlacement().GetNodeId())) &&
+	move := vm.GetMigration()
+	isSource := move.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && move.Other.GetNodeId() == m.ID ||
+		move.GetState() == logv1.MigrationState_MIGRATION_STATE_DONE && move.From == m.NodeName // a fence of the source ends the move
+	return isSource && slices.Contains(w.StillBroken, w.ByID(vm.GetPlacement().GetNodeId())) &&
 		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return !d.Made && d.WrittenBy != nil })
 }
 

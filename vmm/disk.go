@@ -70,7 +70,7 @@ func (u *Unit) withMadeDisks(w *logv1.Assignment) *logv1.Assignment {
 	return w
 }
 
-// isPredecessor reports whether r is a stopped instance whose files the assignment continues. That is the incarnation in
+// isPredecessor reports whether r is a stopped instance whose files the assignment continues. The instance has the incarnation in
 // Continues, or a later one with an assigned disk: the cluster may have released that one before its first report.
 func isPredecessor(r *Report, w *logv1.Assignment) bool {
 	if r.Liveness != Down || w.GetContinues() == nil {

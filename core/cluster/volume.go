@@ -456,7 +456,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	seen := map[string]bool{}
 	for _, r := range inv.Volumes {
 		v := s.VolumeByUID(r.Uid)
-		// After a restore, a host may have another copy than the one that it is to delete. That file is left behind.
+		// After a restore, a host may have another copy than the one that it is to delete. The file is left behind.
 		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
 		if c := copies.On(v, node); c != nil && v.Replication != nil && !r.Absent && r.Copy != c.Copy && len(news.Orphans) < maxOrphans {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again

@@ -47,7 +47,7 @@ func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
 }
 
 // changedFields returns the fields of after that differ from before, and "-name" for each cleared one.
-// It omits the counters that change with every write.
+// The result omits the counters that change with every write.
 func changedFields(prefix string, before, after protoreflect.Message) (list []string) {
 	fields := after.Descriptor().Fields()
 	for i := range fields.Len() {

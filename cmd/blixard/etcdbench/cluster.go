@@ -1,0 +1,103 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/procfs"
+)
+
+const serverCount = 3
+
+// A cluster has the processes of one system.
+type cluster struct {
+	dir string
+	// processes begins with the servers.
+	processes []*exec.Cmd
+	// dial returns the client with a number. Client 0 begins at the leader, and the others are spread evenly.
+	dial func(i int) (conn, error)
+}
+
+// A conn is one client with its own connection.
+type conn struct {
+	create, read func(ctx context.Context, name string) error
+	// createAll sends one request, and is nil if the system has no batches.
+	createAll func(ctx context.Context, names []string) error
+	close     func()
+}
+
+// startProcess starts a program that writes to the file name.log.
+func (c *cluster) startProcess(name, program string, args ...string) error {
+	log, err := os.Create(filepath.Join(c.dir, name+".log"))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command(program, args...)
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	c.processes = append(c.processes, cmd)
+	return nil
+}
+
+func (c *cluster) kill() {
+	for _, p := range c.processes {
+		_ = p.Process.Kill() // fails only if the process has ended
+		_ = p.Wait()
+	}
+}
+
+// usage returns the CPU seconds and the resident bytes of the servers together.
+func (c *cluster) usage() (cpu, resident float64, err error) {
+	for _, p := range c.processes[:serverCount] {
+		proc, err := procfs.NewProc(p.Process.Pid)
+		if err != nil {
+			return 0, 0, err
+		}
+		stat, err := proc.Stat()
+		if err != nil {
+			return 0, 0, err
+		}
+		cpu, resident = cpu+stat.CPUTime(), resident+float64(stat.ResidentMemory())
+	}
+	return cpu, resident, nil
+}
+
+// freeAddresses returns n different loopback addresses.
+func freeAddresses(n int) (addresses []string, err error) {
+	for range n {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer l.Close()
+		addresses = append(addresses, l.Addr().String())
+	}
+	return addresses, nil
+}
+
+// await repeats try until it succeeds, for at most a minute.
+func await(ctx context.Context, what string, try func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for {
+		err := try(ctx)
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("wait for %s: %w", what, errors.Join(err, ctx.Err()))
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
+)
+
+// etcdCommand makes this program an etcd server.
+const etcdCommand = "etcd"
+
+// serveEtcd runs a server with etcd's defaults. The arguments are its name, directory, client and peer addresses, and the cluster.
+func serveEtcd(ctx context.Context, args []string) error {
+	cfg := embed.NewConfig()
+	cfg.Name, cfg.Dir, cfg.InitialCluster = args[0], args[1], args[4]
+	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: args[2]}}, []url.URL{{Scheme: "https", Host: args[3]}}
+	cfg.AdvertiseClientUrls, cfg.AdvertisePeerUrls = cfg.ListenClientUrls, cfg.ListenPeerUrls
+	cfg.ClientAutoTLS, cfg.PeerAutoTLS, cfg.SelfSignedCertValidity = true, true, 1
+	// Without a port for HTTP, etcd serves gRPC through net/http, which its manual advises against.
+	cfg.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
+	e, err := embed.StartEtcd(cfg)
+	if err != nil {
+		return err
+	}
+	defer e.Close()
+	select {
+	case <-ctx.Done():
+		return nil
+	case err := <-e.Err():
+		return err
+	}
+}
+
+func startEtcd(ctx context.Context, c *cluster) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	addresses, err := freeAddresses(2 * serverCount)
+	if err != nil {
+		return err
+	}
+	servers, peers := addresses[:serverCount], addresses[serverCount:]
+	var members []string
+	for i, peer := range peers {
+		members = append(members, fmt.Sprintf("e%d=https://%s", i, peer))
+	}
+	for i := range servers {
+		name := fmt.Sprintf("e%d", i)
+		if err := c.startProcess(name, self, etcdCommand, name, filepath.Join(c.dir, name), servers[i], peers[i], strings.Join(members, ",")); err != nil {
+			return err
+		}
+	}
+	leader := -1
+	c.dial = func(i int) (conn, error) { return dialEtcd(servers[(leader+i)%serverCount]) }
+	return await(ctx, "a leader", func(ctx context.Context) error {
+		leader = (leader + 1) % serverCount
+		return checkLeads(ctx, servers[leader])
+	})
+}
+
+func newEtcdClient(address string) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{
+		Endpoints: []string{"https://" + address}, Logger: zap.NewNop(),
+		TLS: &tls.Config{InsecureSkipVerify: true}, // the server has signed its own certificate
+	})
+}
+
+func checkLeads(ctx context.Context, address string) error {
+	c, err := newEtcdClient(address)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	status, err := c.Status(ctx, "https://"+address)
+	if err == nil && status.Leader != status.Header.MemberId {
+		return errors.New("the server is not the leader")
+	}
+	return err
+}
+
+func dialEtcd(address string) (conn, error) {
+	c, err := newEtcdClient(address)
+	return conn{
+		create: func(ctx context.Context, name string) error {
+			resp, err := c.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(name), "=", 0)).Then(clientv3.OpPut(name, text)).Commit()
+			if err == nil && !resp.Succeeded {
+				return fmt.Errorf("the key %s exists", name)
+			}
+			return err
+		},
+		read: func(ctx context.Context, name string) error {
+			resp, err := c.Get(ctx, name)
+			if err == nil && resp.Count != 1 {
+				return fmt.Errorf("the key %s does not exist", name)
+			}
+			return err
+		},
+		close: func() { c.Close() },
+	}, err
+}

@@ -1,0 +1,72 @@
+// Command etcdbench measures three Blixard servers and three etcd servers in turns, and prints their ratios.
+//
+// Both systems use TLS and fsync, and get the same requests with 600 bytes of text. The clients share the
+// machine with the servers. This is a module of its own, so that Blixard does not depend on etcd.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+)
+
+// A system is one column of the comparison.
+type system struct {
+	name  string
+	start func(context.Context, *cluster) error
+}
+
+func main() {
+	program := flag.String("blixard", "blixard", "The `program` to measure.")
+	before := flag.String("before", "", "An earlier `program` to measure in the same run.")
+	rounds := flag.Int("rounds", 3, "How often each system runs. The tables have medians.")
+	only := flag.String("only", "", "Run only the systems whose name contains this `text`, as for a profile.")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	var err error
+	switch {
+	case flag.Arg(0) == etcdCommand:
+		err = serveEtcd(ctx, flag.Args()[1:])
+	case flag.NArg() > 0 || *rounds < 1:
+		err = errors.New("use only flags, and at least one round: -h lists them")
+	default:
+		systems := []system{{"etcd", startEtcd}, blixard("Blixard", *program, true), blixard("Blixard", *program, false)}
+		if *before != "" {
+			systems = append(systems, blixard("Earlier", *before, true), blixard("Earlier", *before, false))
+		}
+		err = compare(ctx, slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, *only) }), *rounds)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "etcdbench:", err)
+		os.Exit(1)
+	}
+}
+
+// compare runs the systems in turns, and prints each with its ratios to etcd.
+func compare(ctx context.Context, systems []system, rounds int) error {
+	results := make([][]result, len(systems))
+	for round := range rounds {
+		for i, s := range systems {
+			fmt.Fprintf(os.Stderr, "round %d of %d: %s\n", round+1, rounds, s.name)
+			r, err := measure(ctx, s)
+			if err != nil {
+				return fmt.Errorf("%s: %w", s.name, err)
+			}
+			results[i] = append(results[i], r)
+		}
+	}
+	for i, s := range systems {
+		if printFigures(s.name, results[i]); i > 0 && systems[0].name == "etcd" {
+			printRatios(s.name, results[i], results[0])
+		}
+	}
+	return nil
+}

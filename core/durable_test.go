@@ -29,6 +29,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
 	{"vmm/storage/blockserver/process.go", "renames a socket, and names its process"},
 	{"vmm/storage/blockserver/file.go", "changes disks and labels in place"},
+	{"core/bolt/wal.go", "appends to a log in place"},
 	{"cmd/blixard/cli/project/build.go", "writes a temporary Dockerfile"},
 	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},
 }

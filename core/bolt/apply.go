@@ -28,13 +28,11 @@ func validateOp(op core.Op) error {
 
 func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
-// applyBatches applies the batches to tx in order, and updates the summaries.
-func applyBatches(tx *bbolt.Tx, s *summaries, group []core.Batch) error {
-	for _, b := range group {
-		for _, op := range b.Ops {
-			if err := applyOp(tx, &s[op.Table], op); err != nil {
-				return fmt.Errorf("table %s: %w", op.Table, err)
-			}
+// applyOps applies the operations to tx in order, and updates the summaries.
+func applyOps(tx *bbolt.Tx, s *summaries, ops []core.Op) error {
+	for _, op := range ops {
+		if err := applyOp(tx, &s.tables[op.Table], op); err != nil {
+			return fmt.Errorf("table %s: %w", op.Table, err)
 		}
 	}
 	return s.put(tx.Bucket(ownBucket))

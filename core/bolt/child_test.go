@@ -99,13 +99,14 @@ func run(t *testing.T, path string, seed, limit uint64, after time.Duration) (la
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
 		line := lines.Text()
-		if line == "open" {
-			if after > 0 {
-				time.AfterFunc(after, func() { cmd.Process.Kill() })
-			}
-		} else if seq, err := strconv.Atoi(line); err == nil {
+		seq, err := strconv.Atoi(line)
+		// The first write creates the write-ahead log. Odd seeds are killed after it.
+		if after > 0 && (line == "open" && seed%2 == 0 || err == nil && last == 0) {
+			time.AfterFunc(after, func() { cmd.Process.Kill() })
+		}
+		if err == nil {
 			last = seq
-		} else {
+		} else if line != "open" {
 			failure = line
 		}
 	}

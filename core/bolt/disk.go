@@ -1,9 +1,12 @@
 package bolt
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,8 +20,9 @@ type Disk struct {
 	opts Options
 	file *os.File
 	db   *bbolt.DB
-	// summaries describe the committed tables. Only the writing goroutine uses them and db.
+	// summaries describe the committed tables. Only the writing goroutine uses them, wal and db.
 	summaries summaries
+	wal       wal
 	// The last reservation: the file's size, the time, and whether there was too little space. Only
 	// the writing goroutine uses these fields.
 	reservedAtSize int64
@@ -44,8 +48,8 @@ const (
 
 var errGate = errors.New("ended by a test")
 
-// Write queues a batch and returns at once. The batch, with its keys and values, must not change
-// until it is reported. Write panics if an operation exceeds the limits.
+// Write queues a batch and returns at once. The batch, with its keys and values, must never
+// change. Write panics if an operation exceeds the limits.
 func (d *Disk) Write(b core.Batch) {
 	for i, op := range b.Ops {
 		if err := validateOp(op); err != nil {
@@ -60,14 +64,17 @@ func (d *Disk) Write(b core.Batch) {
 	}
 }
 
-// Close writes the queued batches and releases the file. Later batches are dropped. Close returns
-// the error that was passed to Failed, if any.
+// Close writes the queued batches, removes the write-ahead log and releases the file. Later batches are
+// dropped. Close returns the error that was passed to Failed, if any.
 func (d *Disk) Close() error {
 	d.mu.Lock()
 	d.closed = true
 	d.wake.Signal()
 	d.mu.Unlock()
 	<-d.done
+	if d.wal.file != nil {
+		d.wal.file.Close()
+	}
 	if errors.Is(d.failed, errPanic) {
 		releaseFile(d.file)
 		return d.failed
@@ -81,6 +88,7 @@ func (d *Disk) writeLoop() {
 	for {
 		group := d.takeBatches()
 		if group == nil {
+			d.failed = d.removeWAL()
 			return
 		}
 		begin := time.Now()
@@ -130,23 +138,73 @@ func (d *Disk) stopWithError(group []core.Batch, err error) {
 
 func (d *Disk) passGate(p crashPoint) bool { return d.opts.gate == nil || d.opts.gate(p) }
 
-// commitBatches writes a group of batches in one transaction.
-func (d *Disk) commitBatches(group []core.Batch) (err error) {
+// commitBatches writes a group of batches atomically.
+func (d *Disk) commitBatches(group []core.Batch) error {
 	if !d.passGate(beforeCommit) {
 		return errGate
 	}
+	ops := slices.Clip(group[0].Ops)
+	for _, b := range group[1:] {
+		ops = append(ops, b.Ops...)
+	}
+	if appended, err := d.wal.tryAppend(ops); appended || err != nil {
+		return err
+	}
+	if d.wal.file == nil {
+		d.wal.file, _ = createWAL(d.path + walSuffix) // without space for it, writes are only slower
+	}
+	if d.wal.file == nil {
+		return d.checkpoint(ops, 0)
+	}
+	return d.checkpoint(ops, rand.Uint64()|1)
+}
+
+// removeWAL moves the content of the write-ahead log into the database, which is then complete without it.
+func (d *Disk) removeWAL() error {
+	if d.wal.file == nil {
+		return nil
+	}
+	if !d.passGate(beforeCommit) {
+		return errGate
+	}
+	if err := d.checkpoint(nil, 0); err != nil {
+		return fmt.Errorf("bolt: close %s: %w; %s", d.path, err, adviceFor(err))
+	}
+	return os.Remove(d.path + walSuffix)
+}
+
+// checkpoint writes the operations of the write-ahead log and more in one transaction. With an id of 0, no log follows it.
+func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	defer recoverFault(&err)()
+	changed := d.summaries
+	changed.checkpoint = id
 	tx, err := d.db.Begin(true)
 	if err != nil {
 		return err
 	}
-	changed := d.summaries
-	if err := applyBatches(tx, &changed, group); err != nil {
+	if err := applyOps(tx, &changed, append(d.wal.ops, more...)); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	d.summaries = changed
+	d.summaries, d.wal.checkpoint, d.wal.next, d.wal.ops = changed, id, 0, nil
 	return nil
+}
+
+// replayWAL returns the content of the disk with the operations of the write-ahead log. Nothing is written, so a full disk can be opened.
+func (d *Disk) replayWAL() (image core.Image, err error) {
+	defer recoverFault(&err)()
+	tx, err := d.db.Begin(true)
+	if err != nil {
+		return image, err
+	}
+	err = applyOps(tx, new(d.summaries), d.wal.ops)
+	for t := range core.Table(core.Tables) {
+		c := tableBucket(tx, t).Cursor()
+		for k, v := c.First(); k != nil && err == nil; k, v = c.Next() {
+			image[t] = append(image[t], core.KV{Key: bytes.Clone(k), Value: bytes.Clone(v[:len(v)-crcLen])})
+		}
+	}
+	return image, errors.Join(err, tx.Rollback())
 }

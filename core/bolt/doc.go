@@ -3,8 +3,12 @@
 // # Model
 //
 // A disk has three ordered tables (core.Meta, core.Log, core.State), which are changed by batches.
-// One goroutine writes all queued batches in one transaction with two syncs, and then reports the
-// last of them. So each batch is atomic, and batches become durable in order.
+// One goroutine writes all queued batches together, and then reports the last of them. So each
+// batch is atomic, and batches become durable in order.
+//
+// A transaction of bbolt needs several scattered writes and two syncs. So batches go to a write-ahead
+// log of 1 MiB, with one write and one sync. When that is full, one transaction stores its content:
+// a checkpoint. Close ends with a checkpoint, and removes the log.
 //
 // Open reads and checks everything, and returns it as a core.Image. After that the disk is only
 // written, because a node answers reads from memory.
@@ -24,7 +28,9 @@
 //   - every record carries a CRC-32C over its table, key and value;
 //   - every table's records are summed up (how many, and the sum of their
 //     checksums), in the same transaction, so that a missing, an extra or an old
-//     record is noticed too.
+//     record is noticed too;
+//   - every sector of the write-ahead log has a CRC-32C. A power cut leaves old sectors, and
+//     only in the last frame, so a torn write differs from damage.
 //
 // A file that fails a check is rejected with ErrCorrupt, and left unchanged. Unused bytes are not
 // checked: free pages, the rest of a page, and the file after the high-water mark.
@@ -38,7 +44,7 @@
 //
 //	bucket   key        value
 //	blixard  "version"  format version, 4 bytes big endian, crc
-//	         "summary"  per table in order: count, sum, 8 bytes big endian each; crc
+//	         "summary"  per table in order: count, sum; checkpoint; 8 bytes big endian each; crc
 //	meta     key        value, crc
 //	log      key        value, crc
 //	state    key        value, crc
@@ -50,4 +56,15 @@
 //
 // A new file gets its final name only when it is complete. So an empty or incomplete file always
 // means damage.
+//
+// # Write-ahead log
+//
+// Each write is one frame of whole sectors. The first frame after a checkpoint begins at sector 0.
+//
+//	sector   crc (4 bytes), checkpoint (8), first sector of the frame (2), sectors of the frame (2), payload (496)
+//	payload  number of operations; for each: table, kind, key, and the value or the end of the range
+//
+// The id of a checkpoint is random, so the sectors of earlier checkpoints and of other databases are ignored.
+// The usual libraries for such logs take damage in the last frame for a torn write, and would undo a vote.
+// They also create files while they run, which fails on a full disk.
 package bolt

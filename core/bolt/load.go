@@ -30,18 +30,18 @@ func loadImage(r io.ReaderAt, size int64) (core.Image, summaries, error) {
 		if !ok {
 			return image, found, corruptionError("table %s is missing", t)
 		}
-		if image[t], found[t], err = f.readTable(t, value); err != nil {
+		if image[t], found.tables[t], err = f.readTable(t, value); err != nil {
 			return core.Image{}, found, fmt.Errorf("table %s: %w", t, err)
 		}
-		if found[t] != stored[t] {
+		if found.tables[t] != stored.tables[t] {
 			return core.Image{}, found, corruptionError("table %s has %d records with checksum %x, want %d with checksum %x",
-				t, found[t].count, found[t].sum, stored[t].count, stored[t].sum)
+				t, found.tables[t].count, found.tables[t].sum, stored.tables[t].count, stored.tables[t].sum)
 		}
 	}
 	if len(buckets) != 1+core.Tables {
 		return core.Image{}, found, corruptionError("the file has %d buckets", len(buckets))
 	}
-	return image, found, nil
+	return image, stored, nil
 }
 
 // readBuckets returns the header of each bucket by its name.

@@ -24,7 +24,7 @@ type Options struct {
 	// Failed is called at most once, by the same goroutine, when a write fails. Batches that Wrote
 	// has not reported may or may not be stored. Nothing is written afterwards.
 	Failed func(error)
-	// Took, if set, is called by the same goroutine with the duration of each transaction.
+	// Took, if set, is called by the same goroutine with the duration of each write.
 	Took func(time.Duration)
 	// LockWait is how long to wait for another process to release the file (default 1 s). After a
 	// restart, the old process may still be exiting.
@@ -102,11 +102,20 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if err != nil {
 		return nil, core.Image{}, err
 	}
-	db, err := openBolt(f, opts)
+	d := &Disk{path: path, opts: opts, file: f, summaries: found, done: make(chan struct{})}
+	if found.checkpoint != 0 {
+		d.wal, err = openWAL(path+walSuffix, found.checkpoint)
+	}
+	if err == nil {
+		d.db, err = openBolt(f, opts)
+	}
+	if err == nil && len(d.wal.ops) > 0 {
+		image, err = d.replayWAL()
+	}
 	if err != nil {
+		d.wal.file.Close() // may be nil
 		return nil, core.Image{}, err
 	}
-	d := &Disk{path: path, opts: opts, file: f, db: db, summaries: found, done: make(chan struct{})}
 	d.wake = sync.NewCond(&d.mu)
 	d.reserveSpace()
 	return d, image, nil

@@ -9,7 +9,7 @@ import (
 
 const (
 	// version of the format that this program writes, and the newest it reads.
-	version = 3
+	version = 4
 	// crcLen is the length of the checksum after every value.
 	crcLen = 4
 	// ownTable is the table byte in the checksums of our own bucket.
@@ -72,25 +72,30 @@ type summary struct{ count, sum uint64 }
 func (s *summary) add(crc uint32)  { s.count++; s.sum += uint64(crc) }
 func (s *summary) drop(crc uint32) { s.count--; s.sum -= uint64(crc) }
 
-type summaries [core.Tables]summary
+// summaries describe the content of the database at a checkpoint.
+type summaries struct {
+	tables [core.Tables]summary
+	// checkpoint is the id in the frames of the write-ahead log that follow. 0: the database has no such log.
+	checkpoint uint64
+}
 
 func (s *summaries) encode() []byte {
 	var b []byte
-	for _, t := range s {
+	for _, t := range s.tables {
 		b = binary.BigEndian.AppendUint64(b, t.count)
 		b = binary.BigEndian.AppendUint64(b, t.sum)
 	}
-	return b
+	return binary.BigEndian.AppendUint64(b, s.checkpoint)
 }
 
 func decodeSummaries(b []byte) (summaries, error) {
 	var s summaries
-	if len(b) != 16*len(s) {
+	if len(b) != 16*len(s.tables)+8 {
 		return s, corruptionError("the summary of the tables has %d bytes", len(b))
 	}
-	for i := range s {
-		s[i].count = binary.BigEndian.Uint64(b[16*i:])
-		s[i].sum = binary.BigEndian.Uint64(b[16*i+8:])
+	for i := range s.tables {
+		s.tables[i] = summary{binary.BigEndian.Uint64(b[16*i:]), binary.BigEndian.Uint64(b[16*i+8:])}
 	}
+	s.checkpoint = binary.BigEndian.Uint64(b[len(b)-8:])
 	return s, nil
 }

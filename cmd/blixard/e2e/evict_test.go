@@ -21,6 +21,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/cluster"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
@@ -179,7 +180,12 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	// The evicted daemon has run all the time, and must not have received the new keys.
 	victim.Kill()
 	state := orPanic(stateOf(testContext(t), survivor.Local()))
-	if bytes.Contains(orPanic(os.ReadFile(filepath.Join(victim.DataDir, "blixard.db"))), state.Authority().PrivateKey) {
+	database := filepath.Join(victim.DataDir, "blixard.db")
+	disk, _, err := bolt.Open(database, bolt.Options{})
+	if err != nil || disk.Close() != nil { // moves the write-ahead log into the database
+		t.Fatal("the database of the evicted server can't be used:", err)
+	}
+	if bytes.Contains(orPanic(os.ReadFile(database)), state.Authority().PrivateKey) {
 		t.Error("the evicted server has the key of the new CA")
 	}
 	stolen, password := orPanic(th.keyring.Secrets()), cluster.Secret(state, "password").Encrypted

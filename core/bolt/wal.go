@@ -1,0 +1,177 @@
+package bolt
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm/durable"
+)
+
+// walSuffix is appended to the path of a database for that of its write-ahead log.
+const walSuffix = "-wal"
+
+const (
+	// walSize limits the work of a checkpoint, which delays one batch.
+	walSize       = 1 << 20
+	sectorSize    = 512
+	sectorHeader  = 16
+	sectorPayload = sectorSize - sectorHeader
+)
+
+// wal is the write-ahead log: the operations after the last checkpoint, in frames. The package's comment has the format.
+type wal struct {
+	file *os.File // nil: each write is a checkpoint
+	// checkpoint is the id of the checkpoint that new frames follow. 0: the next write must be a checkpoint.
+	checkpoint uint64
+	next       int       // the first free sector
+	ops        []core.Op // of all frames
+	// Buffers for one frame.
+	payload, sectors []byte
+}
+
+// createWAL returns a log that is written completely, so that later syncs change no metadata and need no space.
+func createWAL(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	_, err = f.Write(make([]byte, walSize))
+	if err = errors.Join(err, f.Truncate(walSize), f.Sync(), durable.SyncDir(filepath.Dir(path))); err != nil {
+		return nil, errors.Join(err, f.Close(), os.Remove(path))
+	}
+	return f, nil
+}
+
+// openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
+func openWAL(path string, checkpoint uint64) (w wal, err error) {
+	content, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return w, corruptionError("the daemon was not stopped, and %s with its last changes is missing", path)
+	} else if err != nil {
+		return w, err
+	}
+	if w.ops, err = readFrames(content, checkpoint); err != nil {
+		return w, fmt.Errorf("%s: %w", path, err)
+	}
+	if w.file, err = os.OpenFile(path, os.O_RDWR, 0); err != nil {
+		return w, err
+	}
+	return w, w.file.Sync() // the last process may have ended before its sync
+}
+
+// tryAppend writes ops as one durable frame, and reports whether it could. Otherwise they need a checkpoint.
+func (w *wal) tryAppend(ops []core.Op) (bool, error) {
+	free := walSize/sectorSize - w.next
+	w.payload = protowire.AppendVarint(w.payload[:0], uint64(len(ops)))
+	for _, op := range ops {
+		if len(w.payload)+len(op.Value) > free*sectorPayload {
+			return false, nil
+		}
+		w.payload = appendOp(w.payload, op)
+	}
+	count := (len(w.payload) + sectorPayload - 1) / sectorPayload
+	if w.checkpoint == 0 || count > free {
+		return false, nil
+	}
+	w.sectors = append(w.sectors[:0], make([]byte, count*sectorSize)...)
+	for i := range count {
+		s := w.sectors[i*sectorSize:][:sectorSize]
+		binary.BigEndian.PutUint64(s[4:], w.checkpoint)
+		binary.BigEndian.PutUint16(s[12:], uint16(w.next))
+		binary.BigEndian.PutUint16(s[14:], uint16(count))
+		copy(s[sectorHeader:], w.payload[i*sectorPayload:])
+		binary.BigEndian.PutUint32(s, sectorChecksum(w.next+i, s))
+	}
+	if _, err := w.file.WriteAt(w.sectors, int64(w.next)*sectorSize); err != nil {
+		return false, err
+	}
+	w.next, w.ops = w.next+count, append(w.ops, ops...)
+	return true, os.NewSyscallError("fdatasync", unix.Fdatasync(int(w.file.Fd())))
+}
+
+// sectorChecksum covers the position, so that a misdirected write is detected.
+func sectorChecksum(position int, sector []byte) uint32 {
+	return crc32.Update(uint32(position), castagnoli, sector[4:])
+}
+
+// readFrames returns the operations of the complete frames that follow a checkpoint. Only the last frame may lack sectors.
+func readFrames(content []byte, checkpoint uint64) (ops []core.Op, err error) {
+	if len(content) != walSize {
+		return nil, corruptionError("the file has %d bytes, and not %d", len(content), walSize)
+	}
+	var unused [sectorSize]byte
+	var payload []byte
+	first := 0 // the sector after the last complete frame
+	for i := range walSize / sectorSize {
+		s := content[i*sectorSize:][:sectorSize]
+		if binary.BigEndian.Uint32(s) != sectorChecksum(i, s) && !bytes.Equal(s, unused[:]) {
+			return nil, corruptionError("sector %d does not match its checksum", i)
+		}
+		if binary.BigEndian.Uint64(s[4:]) != checkpoint {
+			continue
+		}
+		if int(binary.BigEndian.Uint16(s[12:])) != first {
+			return nil, corruptionError("the frame at sector %d is incomplete, and sector %d has a later one", first, i)
+		}
+		if payload = append(payload, s[sectorHeader:]...); len(payload) == int(binary.BigEndian.Uint16(s[14:]))*sectorPayload {
+			if ops, err = decodeOps(ops, payload); err != nil {
+				return nil, corruptionError("the frame at sector %d: %v", first, err)
+			}
+			first, payload = i+1, nil
+		}
+	}
+	return ops, nil
+}
+
+// The kinds of operations in a frame.
+const (
+	kindPut = iota
+	kindDelete
+	kindRange
+)
+
+func appendOp(b []byte, op core.Op) []byte {
+	kind, value := byte(kindPut), op.Value
+	if isRange(op) {
+		kind, value = kindRange, op.End
+	} else if op.Value == nil {
+		kind = kindDelete
+	}
+	return protowire.AppendBytes(protowire.AppendBytes(append(b, byte(op.Table), kind), op.Key), value)
+}
+
+// decodeOps appends the operations in the payload of a frame to ops. They share its memory.
+func decodeOps(ops []core.Op, b []byte) ([]core.Op, error) {
+	count, n := protowire.ConsumeVarint(b)
+	for ; count > 0 && n >= 0 && len(b) >= n+2; count-- {
+		op, kind := core.Op{Table: core.Table(b[n])}, b[n+1]
+		b = b[n+2:]
+		if op.Key, n = protowire.ConsumeBytes(b); n < 0 {
+			break
+		}
+		b = b[n:]
+		if op.Value, n = protowire.ConsumeBytes(b); kind == kindRange {
+			op.Range, op.End = true, op.Value
+		}
+		if kind != kindPut {
+			op.Value = nil
+		}
+		if err := validateOp(op); err != nil {
+			return nil, err
+		}
+		ops = append(ops, op)
+	}
+	if count > 0 || n < 0 {
+		return nil, errors.New("an operation is incomplete")
+	}
+	return ops, nil
+}

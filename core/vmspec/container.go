@@ -117,7 +117,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	if size == 0 {
 		size = DefaultSparseMiB
 	}
-	out := shallowCopy(spec)
+	out := logv1.Shallow(spec)
 	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
 		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.LayerDisk, SizeMib: size}},
@@ -127,19 +127,6 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 		out.GetImage().Disks = append(out.GetImage().Disks, &logv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
 	}
 	out.MemoryMib, out.Health = guestMemoryMiB(spec), inheritHealth(spec.Health, config.GetHealth())
-	return out
-}
-
-// shallowCopy returns a copy of s that shares its messages, lists and maps.
-func shallowCopy(s *logv1.VMSpec) *logv1.VMSpec {
-	out := &logv1.VMSpec{}
-	from, to := s.ProtoReflect(), out.ProtoReflect()
-	fields := from.Descriptor().Fields()
-	for i := range fields.Len() {
-		if f := fields.Get(i); from.Has(f) {
-			to.Set(f, from.Get(f))
-		}
-	}
 	return out
 }
 

@@ -92,8 +92,8 @@ func IsInVolumes(spec *logv1.VMSpec, disk string, volume func(string) *logv1.Clu
 
 // WithoutOwnMounts returns a shallow copy of a VM's spec that ValidateVM accepts.
 func WithoutOwnMounts(spec *logv1.VMSpec) *logv1.VMSpec {
-	spec = shallowCopy(spec)
-	spec.Volumes = slices.DeleteFunc(slices.Clone(spec.Volumes), (*logv1.VolumeMount).GetOwn)
+	spec = logv1.Shallow(spec)
+	spec.Volumes = slices.DeleteFunc(spec.Volumes, (*logv1.VolumeMount).GetOwn)
 	return spec
 }
 
@@ -104,7 +104,7 @@ func DefaultCopies(spec *logv1.VMSpec, standard uint32, volume func(string) *log
 		return spec.Copies
 	}
 	isTooLarge := func(m *logv1.VolumeMount) bool { return volume(m.Volume).GetSpec().GetSizeMib() > MaxReplicatedMiB }
-	with := shallowCopy(spec)
+	with := logv1.Shallow(spec)
 	if with.Copies = standard; ValidateVM("a", with) != nil || slices.ContainsFunc(spec.Volumes, isTooLarge) {
 		return 0
 	}
@@ -131,7 +131,7 @@ func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM, volume func(string) *logv1.
 	if spec.Copies <= 1 && !slices.ContainsFunc(vm.Spec.Volumes, (*logv1.VolumeMount).GetOwn) && !slices.ContainsFunc(disks, exists) {
 		return spec, nil
 	}
-	replicated := shallowCopy(spec)
+	replicated := logv1.Shallow(spec)
 	replicated.Copies = max(spec.Copies, 2)
 	if err := ValidateVM(vm.Name, replicated); err != nil && spec.Copies <= 1 {
 		return nil, invalidField(err.Field, text.CopiesWithOne, err.Message)

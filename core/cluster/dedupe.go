@@ -46,7 +46,7 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
 	if d.Response.GetError() == nil {
-		return d.Response
+		return command.ExpandAnswer(cmd, d.Response)
 	}
 	resp := clone(d.Response)
 	text.Fill(resp.Error)
@@ -84,7 +84,7 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	}
 	key := dedupeKey(cmd)
 	tx.putRecord(key, &logv1.DedupeRecord{
-		Key: key[len(dedupePrefix):], PayloadHash: cmd.PayloadHash, Response: resp,
+		Key: key[len(dedupePrefix):], PayloadHash: cmd.PayloadHash, Response: command.ShortenAnswer(cmd, resp),
 		LoggedTime: tx.meta.LoggedTime, Index: tx.meta.Applied,
 	})
 }

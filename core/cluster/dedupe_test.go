@@ -269,3 +269,36 @@ func TestOneEntryDropsAllAnswersAboveTheLimit(t *testing.T) {
 	f.apply(&logv1.PlaceOp{})
 	wantEqual(t, f.answerCount, 5)
 }
+
+func TestRepeatedCreateGetsItsSpecsFromTheRequest(t *testing.T) {
+	d := newDriver()
+	d.bootHost(FirstID)
+	create := createOp("a", 64, 1)
+	create.Principal, create.RequestId = "ann", idOf(d.Revision(), 1)
+	first := proto.CloneOf(d.applyNext(proto.CloneOf(create)))
+	if stored := getRecord[*logv1.DedupeRecord](d.State, dedupeKey(create)).Response.GetVm(); stored.WrittenSpec != nil || stored.Spec.Source != nil {
+		t.Errorf("the remembered answer repeats the request: %v", stored)
+	}
+	d.applyNext(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
+	if again := d.applyNext(create); first.GetVm().GetSpec().GetProcess() == nil || !proto.Equal(again, first) {
+		t.Errorf("got %v, want %v", again, first)
+	}
+}
+
+// The limit is a tenth above the measured cost.
+func TestPlacementStaysCheap(t *testing.T) {
+	d := newDriver()
+	d.bootHost(FirstID)
+	n := 0
+	allocations := testing.AllocsPerRun(3, func() {
+		n++
+		cmd := createOp(fmt.Sprint("vm", n), 32, 1)
+		cmd.RequestId = idOf(d.Revision(), n)
+		if d.Apply(d.Revision()+1, 1, cmd).GetVm().GetPlacement() == nil {
+			t.Fatal("the VM was not placed")
+		}
+	})
+	if limit := 131.0; allocations > limit {
+		t.Errorf("a create has %.0f allocations, want at most %.0f", allocations, limit)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/command"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/newest"
@@ -96,7 +97,8 @@ func userFields(vm *logv1.VM) *logv1.VM {
 func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response) {
 	for i := range entry {
 		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
-			return w.access.commands[r.Key], r.Response
+			cmd := w.access.commands[r.Key]
+			return cmd, command.ExpandAnswer(cmd, r.Response)
 		}
 	}
 	return nil, nil

@@ -88,6 +88,22 @@ var oneServerSlowDeaths = sim.Config{
 	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
 }
 
+// The last Sync of a host arrives while the leader's daemon is stopped.
+func grantAfterPause(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	_, host := s.AwaitRunning("a")
+	if host == s.Leader() {
+		s.MustDo(client.Create, "b", sim.ReplaceVM())
+		_, host = s.AwaitRunning("b")
+	}
+	s.Inject(fault.Pause{Node: s.Leader().Number(), For: 45 * time.Second})
+	s.Wait(45*time.Second + 20*time.Millisecond)
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
+	s.Wait(90 * time.Second)
+}
+
+var oneServerLongLease = sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{RenewMs: 5000, LeaseMs: 60_000}}
+
 // A VM with a long lease keeps running on its partitioned host.
 func isolateLongLease(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.WaitVM())

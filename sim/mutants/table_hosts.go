@@ -204,6 +204,10 @@ var hostBugs = []Mutant{
 		Caught: []string{twoCopies, placed},
 	},
 	{
+		Name: "ClockBeforeInbox", What: "a daemon reads its clock before it takes a batch of inputs from its inbox",
+		Caught: []string{twoCopies, placed}, Story: grantAfterPause, Config: oneServerLongLease,
+	},
+	{
 		Name: "DriftForgotten", What: "the window is too short for clocks that differ",
 		Caught: []string{twoCopies, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
 	},

@@ -26,6 +26,9 @@ type Daemon struct {
 	Paused   bool
 	held     []queued
 	tickHeld bool // held contains a tick
+	// For mutateTime: the time of the last step, and the end of the last pause.
+	steppedAt core.Time
+	resumedAt int64
 
 	actions        map[string]*actionQueue // the adapter's pending actions, by uid
 	builds         map[string]vmm.Action
@@ -139,7 +142,7 @@ func (d *Daemon) Resume() {
 	if !d.Paused {
 		return
 	}
-	d.Paused, d.tickHeld = false, false
+	d.Paused, d.tickHeld, d.resumedAt = false, false, d.Machine.w.Now
 	held := d.held
 	d.held = nil
 	for _, e := range held {
@@ -166,7 +169,7 @@ func (d *Daemon) holdEvent(e queued) {
 func (d *Daemon) stepNode(in core.Input) {
 	w, m := d.Machine.w, d.Machine
 	w.stepping = m
-	out, err := d.Node.Step(m.coreTime(), in)
+	out, err := d.Node.Step(d.mutateTime(m.coreTime()), in)
 	w.stepping = nil
 	w.Steps++
 	if errors.Is(err, core.ErrOutdated) {

@@ -31,6 +31,14 @@ func mutateOrder(list []*Machine) (any []*Machine) {
 	return any
 }
 
+// mutateTime gives the inputs that have arrived during a pause the time before it, if ClockBeforeInbox is planted.
+func (d *Daemon) mutateTime(now core.Time) core.Time {
+	if !mutant.On("ClockBeforeInbox") || d.resumedAt != d.Machine.w.Now {
+		d.steppedAt = now
+	}
+	return d.steppedAt
+}
+
 // Clients and requests.
 
 func (d *Daemon) mutateRequest(in *core.Request) {

@@ -33,6 +33,9 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	if live == nil {
 		return nil, d.errNoNode()
 	}
+	if view := live.loop.view.Load(); stale && view != nil {
+		return view, nil
+	}
 	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale})
 	return r.View, err
 }

@@ -141,7 +141,7 @@ func contactsOf(servers []*logv1.Node) (list []mtls.Contact) {
 // distrusts implements mtls.TLS.Distrusts.
 func (d *daemon) distrusts(key string) bool {
 	servers := d.Status().Servers
-	if len(servers) < 2 || key == d.tls.Key() || !slices.ContainsFunc(servers, func(n *logv1.Node) bool { return n.Key == key }) {
+	if len(servers) < 2 || !slices.ContainsFunc(servers, func(n *logv1.Node) bool { return n.Key == key }) || key == d.tls.Key() {
 		return false
 	}
 	return !d.guard.Accepts(key, func() []mtls.Contact { return contactsOf(servers) })

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 )
 
 // loop is the only goroutine that uses a node. The loop passes each input to Step, and dispatches
@@ -17,6 +18,9 @@ type loop struct {
 	env    core.Env
 	inbox  *inbox
 	status atomic.Pointer[core.Status]
+	// view is a frozen copy of the node's state, or nil if the state has changed since the last read.
+	// Several access checks of each request use it without a step.
+	view atomic.Pointer[cluster.State]
 	// onStep, if set, is called with the output of every step.
 	onStep func(core.Output)
 	// onRemoved, if set, is called once when the cluster has removed this node.
@@ -39,13 +43,16 @@ func newLoop(node *core.Node, env core.Env, in *inbox) *loop {
 // run steps the node until the inbox is closed or a step fails.
 func (l *loop) run() {
 	defer close(l.done)
+	defer l.view.Store(nil)
 	var batch []core.Input
 	for {
 		if batch = l.inbox.takeAll(batch); batch == nil {
 			return
 		}
+		// No input may be newer than its time: a lease would seem older than it is, and be fenced too early.
+		now := readTime(l.env.Clock)
 		for _, in := range batch {
-			if err := l.stepNode(in); err != nil {
+			if err := l.stepNode(now, in); err != nil {
 				l.err = err
 				l.inbox.close()
 				return
@@ -55,11 +62,12 @@ func (l *loop) run() {
 	}
 }
 
-func (l *loop) stepNode(in core.Input) error {
-	out, err := l.node.Step(readTime(l.env.Clock), in)
+func (l *loop) stepNode(now core.Time, in core.Input) error {
+	out, err := l.node.Step(now, in)
 	if err != nil {
 		return fmt.Errorf("the node can't continue after %T: %w", in, err)
 	}
+	l.publishView(out.Replies)
 	if l.onStep != nil {
 		l.onStep(out)
 	}
@@ -76,6 +84,19 @@ func (l *loop) stepNode(in core.Input) error {
 		l.env.Clients.Reply(r)
 	}
 	return nil
+}
+
+// publishView drops an outdated view, and keeps the current one of a reply. This precedes the effects
+// of the step, so that a client reads its own writes.
+func (l *loop) publishView(replies []core.Reply) {
+	if v := l.view.Load(); v != nil && v.Revision() != l.node.State().Revision() {
+		l.view.Store(nil)
+	}
+	for _, r := range replies {
+		if r.View != nil && r.View.Revision() == l.node.State().Revision() {
+			l.view.Store(r.View)
+		}
+	}
 }
 
 // publishStatus stores the node's status for other goroutines.

@@ -1,0 +1,125 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/bolt"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+// startServer runs a cluster of one server in this process.
+func startServer(t *testing.T) (*daemon, *client.Client) {
+	dir := t.TempDir()
+	cfg := &Config{Name: "n1", DataDir: dir, RunDir: t.TempDir(), Roles: []string{"server"}, Init: true}
+	if err := cfg.Defaults(); err != nil {
+		t.Fatal(err)
+	}
+	d, err := newDaemon(cfg, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	listeners, err := d.startUp()
+	if err != nil {
+		t.Fatal(err)
+	}
+	go d.server.Serve(listeners[0])
+	c := client.Dial([]string{"unix://" + listeners[0].Addr().String()}, nil)
+	t.Cleanup(func() { c.Close(); d.close(0) })
+	return d, c
+}
+
+// createVM creates a VM with 600 bytes of text.
+func createVM(t *testing.T, c *client.Client, name string) {
+	process := &blixardv1.Process{Argv: []string{"/bin/echo", strings.Repeat("x", 600)}}
+	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: process}}
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: name, Spec: spec}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The limits are a tenth above the measured costs. Raise one only together with a run of 'scripts/bench --against-etcd'.
+func TestCreateStaysCheap(t *testing.T) {
+	const runs = 500
+	d, c := startServer(t)
+	n := 0
+	allocations := testing.AllocsPerRun(runs, func() { n++; createVM(t, c, fmt.Sprint("vm", n)) })
+	if err := d.close(0); err != nil {
+		t.Fatal(err)
+	}
+	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, DatabaseFile), bolt.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer disk.Close()
+	size := func(table core.Table, prefix string) (mean float64) {
+		count := 0.0
+		for _, kv := range image[table] {
+			if strings.HasPrefix(string(kv.Key), prefix) {
+				count++
+				mean += (float64(len(kv.Key)+len(kv.Value)) - mean) / count
+			}
+		}
+		return mean
+	}
+	for _, cost := range []struct {
+		name       string
+		got, limit float64
+	}{
+		{"allocations of the client and the server", allocations, 660},
+		{"bytes of the log entry", size(core.Log, ""), 900},
+		{"bytes of the VM's record", size(core.State, "v/"), 1530},
+		{"bytes of the remembered answer", size(core.State, "d/"), 320},
+	} {
+		if t.Logf("%s: %.0f", cost.name, cost.got); cost.got == 0 || cost.got > cost.limit {
+			t.Errorf("%s: got %.0f, want at most %.0f", cost.name, cost.got, cost.limit)
+		}
+	}
+}
+
+func TestLocalReadSeesTheLastChange(t *testing.T) {
+	d, c := startServer(t)
+	for i := range 20 {
+		name := fmt.Sprint("vm", i)
+		createVM(t, c, name)
+		if view, err := d.Read(t.Context(), true); err != nil || view.VM(name) == nil {
+			t.Fatalf("the local state lacks %s: %v", name, err)
+		}
+	}
+	d.live.Load().stopNode()
+	if _, err := d.Read(context.Background(), true); err == nil {
+		t.Error("a stopped node has answered")
+	}
+}
+
+// inboxClock counts the inputs that wait in an inbox while the time is read, and then ends the loop.
+type inboxClock struct {
+	bootClock
+	in      *inbox
+	waiting int
+}
+
+func (c *inboxClock) Now() int64 {
+	c.waiting += len(c.in.queue)
+	c.in.close()
+	return 0
+}
+
+func TestLoopReadsTheClockAfterTheInbox(t *testing.T) {
+	d, _ := startServer(t)
+	live := d.live.Load()
+	live.stopNode()
+	clock := &inboxClock{in: newInbox()}
+	clock.in.put(core.PeerLost{Peer: 99})
+	env := live.loop.env
+	env.Clock = clock
+	if newLoop(live.loop.node, env, clock.in).run(); clock.waiting > 0 {
+		t.Error("an input has left the inbox after its time was read")
+	}
+}

@@ -20,11 +20,11 @@ func (s *server) countLeaderChange(lead uint64) {
 	}
 }
 
-// countProposal counts the result of a proposal, and reports whether Raft accepted it.
-func (s *server) countProposal(err error) bool {
-	s.counts.Proposed++
+// countProposals counts the result of a proposal with n commands, and reports whether Raft accepted it.
+func (s *server) countProposals(n int, err error) bool {
+	s.counts.Proposed += uint64(n)
 	if err != nil {
-		s.counts.Dropped++
+		s.counts.Dropped += uint64(n)
 	}
 	return err == nil
 }

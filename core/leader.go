@@ -3,6 +3,8 @@ package core
 import (
 	"slices"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -29,6 +31,9 @@ type leader struct {
 	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
 	pushedTable         uint64           // Meta.network_revision at the last push of the table
 	nextTablePushAt     int64
+
+	queued      []*raftpb.Entry // commands of clients, for the next Ready
+	queuedBytes int
 }
 
 // hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
@@ -91,7 +96,33 @@ func (l *leader) loggedTime() uint64 {
 // propose appends a command to the log, and reports whether Raft accepted it. The caller must retry
 // a dropped command.
 func (l *leader) propose(cmd *logv1.Command) bool {
-	return l.countProposal(l.raft.Propose(encodeMessage(withTimes(cmd, l.loggedTime(), l.now.Wall))))
+	return l.proposeEntries([]*raftpb.Entry{l.newEntry(cmd)})
+}
+
+// queueCommand proposes a client's command before the next Ready. Raft sends a message to each follower for each
+// proposal, so the commands that arrive during a write share one. Each command keeps an entry of its own,
+// because its index is the revision, and a part of the uid. The client's server repeats a dropped command.
+func (l *leader) queueCommand(cmd *logv1.Command) {
+	e := l.newEntry(cmd)
+	l.queued = append(l.queued, e)
+	if l.queuedBytes += len(e.Data); l.queuedBytes >= maxPerMessage { // Raft limits only what it has
+		l.proposeQueued()
+	}
+}
+
+func (l *leader) proposeQueued() {
+	if len(l.queued) > 0 {
+		l.proposeEntries(l.queued)
+		l.queued, l.queuedBytes = nil, 0
+	}
+}
+
+func (l *leader) proposeEntries(entries []*raftpb.Entry) bool {
+	return l.countProposals(len(entries), l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: entries}))
+}
+
+func (l *leader) newEntry(cmd *logv1.Command) *raftpb.Entry {
+	return &raftpb.Entry{Data: encodeMessage(withTimes(cmd, l.loggedTime(), l.now.Wall))}
 }
 
 // withTimes returns a shallow copy of cmd with the given times. The RPC handler may still be reading

@@ -95,7 +95,7 @@ func (c *clients) addMutation(s *server, r Request, deadline int64) {
 func (s *server) submitMutation(m *mutation) {
 	m.proposedAt = s.now.Boot
 	if s.leading != nil {
-		s.leading.propose(m.cmd)
+		s.leading.queueCommand(m.cmd)
 		return
 	}
 	if to := s.leaderID(); to != 0 {
@@ -109,7 +109,7 @@ func (s *server) submitMutation(m *mutation) {
 func (s *server) handleForward(f *logv1.Forward) {
 	for _, cmd := range f.GetCommands() {
 		if s.leading != nil && cmd.GetRequestId() != "" && ClientOp(cmd) {
-			s.leading.propose(cmd)
+			s.leading.queueCommand(cmd)
 		}
 	}
 }

@@ -269,3 +269,20 @@ func TestMutationDoesNotGetTheAnswerOfAnotherPayload(t *testing.T) {
 	r.expectNone(r.replicate(cordon).answered())
 	r.expect(r.replicate(uncordon).out.Replies[0].Response.GetError().GetCode(), logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED)
 }
+
+func TestWaitingRequestsShareOneAppendAndKeepTheirEntries(t *testing.T) {
+	r := newRig(t).lead()
+	r.slowDisk = true
+	first := r.lastIndex() + 1
+	for id := uint64(1); id <= 4; id++ {
+		r.step(Request{ID: id, Command: cordonCommand(id)})
+	}
+	r.slowDisk = false
+	r.step(r.finishWrite())
+	appends := slices.DeleteFunc(r.sent(raftpb.MsgApp), func(m Message) bool { return m.To != peerID })
+	r.expect([]int{len(appends), len(appends[0].Raft.Entries)}, 1, 3)
+	r.expect(r.commit().answered(), 1, 2, 3, 4)
+	for i, reply := range r.out.Replies {
+		r.expect(reply.Response.Revision, first+uint64(i))
+	}
+}

@@ -176,6 +176,9 @@ func (s *server) tickCampaign() {
 // processReady handles Raft's Readys until none is left or one has to wait for the disk.
 func (s *server) processReady() error {
 	for !s.writer.busy {
+		if s.leading != nil {
+			s.leading.proposeQueued()
+		}
 		s.rounds.maybeStart(s)
 		if !s.raft.HasReady() {
 			break

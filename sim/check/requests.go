@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -33,12 +34,16 @@ func (ck *requestsChecker) recordExpired(key string, at uint64) {
 
 // onEntry checks the requests of an entry, and records their index.
 func (ck *requestsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+	answered := ""
 	for i := range entry {
 		d, _ := entry[i].Record.(*logv1.DedupeRecord)
 		if d == nil || d.Index != entry[i].Index {
 			continue
 		}
-		w.checks["requests"]++
+		if w.checks["requests"]++; cmp.Or(answered, d.Key) != d.Key {
+			w.FailRun("a request has a revision of its own", "%q and %q have the revision %d", answered, d.Key, d.Index)
+		}
+		answered = d.Key
 		if d.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
 			ck.recordExpired(d.Key, d.Index)
 			continue

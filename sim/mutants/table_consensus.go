@@ -76,6 +76,10 @@ var consensusBugs = []Mutant{
 		Caught: []string{histories, rollback}, Harder: sim.BusyAndCrashes, Few: true,
 	},
 	{
+		Name: "MergedRequestsShareIndex", What: "requests that wait for the same write share an entry, and so a revision and a uid",
+		Caught: []string{"a request has a revision of its own"},
+	},
+	{
 		Name: "ConflictUnseen", What: "a change is made to a VM that another user has changed since it was read",
 		Caught: []string{conditions},
 	},

@@ -29,10 +29,12 @@ func validateOp(op core.Op) error {
 func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
 // applyOps applies the operations to tx in order, and updates the summaries.
-func applyOps(tx *bbolt.Tx, s *summaries, ops []core.Op) error {
-	for _, op := range ops {
-		if err := applyOp(tx, &s.tables[op.Table], op); err != nil {
-			return fmt.Errorf("table %s: %w", op.Table, err)
+func applyOps(tx *bbolt.Tx, s *summaries, lists ...[]core.Op) error {
+	for _, ops := range lists {
+		for _, op := range ops {
+			if err := applyOp(tx, &s.tables[op.Table], op); err != nil {
+				return fmt.Errorf("table %s: %w", op.Table, err)
+			}
 		}
 	}
 	return s.put(tx.Bucket(ownBucket))
@@ -53,9 +55,9 @@ func applyOp(tx *bbolt.Tx, s *summary, op core.Op) error {
 
 func tableBucket(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
 	b := tx.Bucket(bucketName(t))
+	b.FillPercent = 0.9 // most new records of the state follow their predecessors, as events and answers do
 	if t == core.Log {
-		// Entries are only appended, so pages can be filled completely.
-		b.FillPercent = 1
+		b.FillPercent = 1 // entries are only appended
 	}
 	return b
 }

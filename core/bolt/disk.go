@@ -182,13 +182,14 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := applyOps(tx, &changed, append(d.wal.ops, more...)); err != nil {
+	if err := applyOps(tx, &changed, d.wal.ops, more); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	d.summaries, d.wal.checkpoint, d.wal.next, d.wal.ops = changed, id, 0, nil
+	clear(d.wal.ops)
+	d.summaries, d.wal.checkpoint, d.wal.next, d.wal.ops = changed, id, 0, d.wal.ops[:0]
 	return nil
 }
 

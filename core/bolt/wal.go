@@ -44,7 +44,10 @@ func createWAL(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, err = f.Write(make([]byte, walSize))
+	page := make([]byte, 4<<10) // one large write would be cached as one folio, which each sync must scan
+	for written := 0; written < walSize && err == nil; written += len(page) {
+		_, err = f.Write(page)
+	}
 	if err = errors.Join(err, f.Truncate(walSize), f.Sync(), durable.SyncDir(filepath.Dir(path))); err != nil {
 		return nil, errors.Join(err, f.Close(), os.Remove(path))
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 
 	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -46,7 +47,7 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
 	if d.Response.GetError() == nil {
-		return command.ExpandAnswer(cmd, d.Response)
+		return records.AnswerOf(d, cmd)
 	}
 	resp := clone(d.Response)
 	text.Fill(resp.Error)
@@ -82,11 +83,9 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 		resp = clone(resp)
 		text.Strip(resp.Error)
 	}
-	key := dedupeKey(cmd)
-	tx.putRecord(key, &logv1.DedupeRecord{
-		Key: key[len(dedupePrefix):], PayloadHash: cmd.PayloadHash, Response: command.ShortenAnswer(cmd, resp),
-		LoggedTime: tx.meta.LoggedTime, Index: tx.meta.Applied,
-	})
+	key, d := dedupeKey(cmd), records.NewAnswer(cmd, resp)
+	d.Key, d.PayloadHash, d.LoggedTime, d.Index = key[len(dedupePrefix):], cmd.PayloadHash, tx.meta.LoggedTime, tx.meta.Applied
+	tx.putRecord(key, d)
 }
 
 // expireAnswers drops a few answers that are older than the window, and all that exceed maxRemembered.
@@ -144,7 +143,7 @@ func (s *State) oldestOfBusiest() (key string) {
 }
 
 // indexAnswer adds a remembered answer to the indexes, or with n = -1 removes it.
-func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
+func (s *State) indexAnswer(key string, d *logv1.DedupeRecord, n int) {
 	if d == nil {
 		return
 	}
@@ -154,8 +153,8 @@ func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
 		s.idx.AnswersByAge.Delete(ageKey(d))
 		s.idx.AnswersByUser.Delete(user + "\x00" + sortKey(d.Index))
 	} else {
-		s.idx.AnswersByAge.Set(ageKey(d), dedupePrefix+d.Key)
-		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), dedupePrefix+d.Key)
+		s.idx.AnswersByAge.Set(ageKey(d), key)
+		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), key)
 	}
 	n *= 1 + logv1.Size(d)/answerBytes
 	s.answerCount += n

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
 
@@ -276,8 +277,10 @@ func TestRepeatedCreateGetsItsSpecsFromTheRequest(t *testing.T) {
 	create := createOp("a", 64, 1)
 	create.Principal, create.RequestId = "ann", idOf(d.Revision(), 1)
 	first := proto.CloneOf(d.applyNext(proto.CloneOf(create)))
-	if stored := getRecord[*logv1.DedupeRecord](d.State, dedupeKey(create)).Response.GetVm(); stored.WrittenSpec != nil || stored.Spec.Source != nil {
-		t.Errorf("the remembered answer repeats the request: %v", stored)
+	copies := 0
+	d.Records(func(_ string, value []byte) { copies += bytes.Count(value, []byte("/bin/true")) })
+	if copies != 1 {
+		t.Errorf("the state has %d copies of the program's name, want one", copies)
 	}
 	d.applyNext(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
 	if again := d.applyNext(create); first.GetVm().GetSpec().GetProcess() == nil || !proto.Equal(again, first) {

@@ -52,8 +52,8 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 	case *logv1.DedupeRecord:
 		o, _ := old.(*logv1.DedupeRecord)
 		n, _ := now.(*logv1.DedupeRecord)
-		s.indexAnswer(o, -1)
-		s.indexAnswer(n, 1)
+		s.indexAnswer(key, o, -1)
+		s.indexAnswer(key, n, 1)
 	case *logv1.ArtifactRecord:
 		o, _ := old.(*logv1.ArtifactRecord)
 		if isUnused(o) {

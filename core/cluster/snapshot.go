@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -13,7 +14,7 @@ import (
 func (s *State) Encode() *logv1.Snapshot {
 	out := &logv1.Snapshot{Records: make([]*logv1.Record, 0, s.records.Len())}
 	s.records.Scan(func(k string, r record) bool {
-		out.Records = append(out.Records, &logv1.Record{Key: []byte(k), Value: logv1.Encode(r.msg)})
+		out.Records = append(out.Records, &logv1.Record{Key: []byte(k), Value: encodeRecord(r.msg)})
 		return true
 	})
 	return out
@@ -22,14 +23,14 @@ func (s *State) Encode() *logv1.Snapshot {
 // Records calls f for every encoded record, in the order of the keys.
 func (s *State) Records(f func(key string, value []byte)) {
 	s.records.Scan(func(k string, r record) bool {
-		f(k, logv1.Encode(r.msg))
+		f(k, encodeRecord(r.msg))
 		return true
 	})
 }
 
 // Load builds a state from records in any order. The disk or transport has verified their checksums,
 // so an error means that another version wrote them.
-func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
+func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 	s := New()
 	type pair struct {
 		key string
@@ -37,7 +38,7 @@ func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
 	}
 	var err error
 	var list []pair
-	for k, v := range records {
+	for k, v := range pairs {
 		m, e := decodeRecord(string(k), v)
 		if e != nil {
 			err = e
@@ -55,6 +56,13 @@ func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
 		s.insertRecord(p.key, p.rec)
 	}
 	return s, nil
+}
+
+func encodeRecord(m proto.Message) []byte {
+	if vm, ok := m.(*logv1.VM); ok {
+		m = records.ShortenVM(vm)
+	}
+	return logv1.Encode(m)
 }
 
 func decodeRecord(key string, value []byte) (proto.Message, error) {
@@ -105,6 +113,9 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 	}
 	if err := logv1.Decode(value, m); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
+	}
+	if vm, ok := m.(*logv1.VM); ok {
+		records.ExpandVM(vm)
 	}
 	return m, nil
 }

@@ -83,7 +83,7 @@ func (c *Change) Snapshot() (name string, ok bool) { return strings.CutPrefix(c.
 // replaced soon is never encoded.
 func (c *Change) Value() []byte {
 	if c.value == nil && c.Record != nil {
-		c.value = logv1.Encode(c.Record)
+		c.value = encodeRecord(c.Record)
 	}
 	return c.value
 }
@@ -190,7 +190,7 @@ func (s *State) Hash() uint64 {
 	}
 	sum, sums := uint64(0), make(map[string]record, s.records.Len())
 	s.records.Scan(func(key string, r record) bool {
-		r.hash = recordHash(key, logv1.Encode(r.msg))
+		r.hash = recordHash(key, encodeRecord(r.msg))
 		sum += r.hash
 		if s.trackChanges {
 			sums[key] = r

@@ -1,5 +1,5 @@
 // Package records answers questions about one record of the state: a VM, a node or a volume. No function
-// reads another record, and none changes its argument.
+// reads another record, and only ExpandVM changes its argument.
 package records
 
 import (

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/newest"
@@ -98,7 +98,7 @@ func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response
 	for i := range entry {
 		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
 			cmd := w.access.commands[r.Key]
-			return cmd, command.ExpandAnswer(cmd, r.Response)
+			return cmd, records.AnswerOf(r, cmd)
 		}
 	}
 	return nil, nil

@@ -6188,11 +6188,13 @@ func (x *History) GetGenerations() []*Generation {
 type DedupeRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "PRINCIPAL/REQUEST_ID".
-	Key           string    `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	PayloadHash   []byte    `protobuf:"bytes,2,opt,name=payload_hash,json=payloadHash,proto3" json:"payload_hash,omitempty"`
-	Response      *Response `protobuf:"bytes,3,opt,name=response,proto3" json:"response,omitempty"`
-	LoggedTime    uint64    `protobuf:"varint,4,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
-	Index         uint64    `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`
+	Key         string    `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	PayloadHash []byte    `protobuf:"bytes,2,opt,name=payload_hash,json=payloadHash,proto3" json:"payload_hash,omitempty"`
+	Response    *Response `protobuf:"bytes,3,opt,name=response,proto3" json:"response,omitempty"`
+	LoggedTime  uint64    `protobuf:"varint,4,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
+	Index       uint64    `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`
+	// The encoded result of a create, without the parts of its specs that the request has.
+	CreatedVm     []byte `protobuf:"bytes,6,opt,name=created_vm,json=createdVm,proto3" json:"created_vm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6260,6 +6262,13 @@ func (x *DedupeRecord) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *DedupeRecord) GetCreatedVm() []byte {
+	if x != nil {
+		return x.CreatedVm
+	}
+	return nil
 }
 
 // DedupeFloor is the index of the newest entry whose answer was forgotten, for one
@@ -7576,14 +7585,16 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06result\"W\n" +
 	"\aHistory\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12<\n" +
-	"\vgenerations\x18\x02 \x03(\v2\x1a.blixard.log.v1.GenerationR\vgenerations\"\xb0\x01\n" +
+	"\vgenerations\x18\x02 \x03(\v2\x1a.blixard.log.v1.GenerationR\vgenerations\"\xcf\x01\n" +
 	"\fDedupeRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12!\n" +
 	"\fpayload_hash\x18\x02 \x01(\fR\vpayloadHash\x124\n" +
 	"\bresponse\x18\x03 \x01(\v2\x18.blixard.log.v1.ResponseR\bresponse\x12\x1f\n" +
 	"\vlogged_time\x18\x04 \x01(\x04R\n" +
 	"loggedTime\x12\x14\n" +
-	"\x05index\x18\x05 \x01(\x04R\x05index\"A\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05index\x12\x1d\n" +
+	"\n" +
+	"created_vm\x18\x06 \x01(\fR\tcreatedVm\"A\n" +
 	"\vDedupeFloor\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\"\xe4\x01\n" +

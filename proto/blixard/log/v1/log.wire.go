@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17547) + uint(17547-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17578) + uint(17578-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -7956,6 +7956,9 @@ func (x *DedupeRecord) sizeWire() (n int) {
 	if x.Index != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Index))
 	}
+	if len(x.CreatedVm) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.CreatedVm))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -7965,6 +7968,11 @@ func (x *DedupeRecord) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.CreatedVm) > 0 {
+		i = putBytes(b, i, x.CreatedVm)
+		i = putVarint(b, i, uint64(len(x.CreatedVm)))
+		i = putVarint(b, i, 50)
+	}
 	if x.Index != 0 {
 		i = putVarint(b, i, uint64(x.Index))
 		i = putVarint(b, i, 40)
@@ -8007,6 +8015,8 @@ func (x *DedupeRecord) readWire(r reader) {
 			x.LoggedTime = uint64(r.varint())
 		case 40:
 			x.Index = uint64(r.varint())
+		case 50:
+			x.CreatedVm = r.bytes()
 		default:
 			r.require(false)
 		}
@@ -8023,6 +8033,7 @@ func (x *DedupeRecord) shallow() *DedupeRecord {
 		Response:      x.Response,
 		LoggedTime:    x.LoggedTime,
 		Index:         x.Index,
+		CreatedVm:     x.CreatedVm,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -8033,6 +8044,7 @@ func (x *DedupeRecord) clone() *DedupeRecord {
 	}
 	x.PayloadHash = cloneList(x.PayloadHash)
 	x.Response = x.Response.clone()
+	x.CreatedVm = cloneList(x.CreatedVm)
 	return x
 }
 
@@ -8045,6 +8057,7 @@ func (x *DedupeRecord) equal(y *DedupeRecord) bool {
 		x.Response.equal(y.Response) &&
 		x.LoggedTime == y.LoggedTime &&
 		x.Index == y.Index &&
+		equalList(x.CreatedVm, y.CreatedVm) &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

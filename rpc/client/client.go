@@ -137,17 +137,14 @@ func (c *Client) send(r *http.Request) (*http.Response, error) {
 	if len(c.servers.get()) == 0 {
 		return nil, errors.New("no server is set: use at least one HOST:PORT")
 	}
+	r = r.Clone(r.Context()) // the original is the caller's
 	if c.bearer != "" {
-		r = r.Clone(r.Context())
 		r.Header.Set("Authorization", "Bearer "+c.bearer)
 	}
 	if id, ok := r.Context().Value(requestIDKey{}).(string); ok {
-		r = r.WithContext(r.Context()) // a copy: the original is the caller's
-		r.Header = r.Header.Clone()
 		r.Header.Set(requestIDHeader, id)
 	}
 	if id, ok := r.Context().Value(ifSessionKey{}).(string); ok {
-		r = r.Clone(r.Context())
 		r.Header.Set(IfSessionHeader, id)
 	}
 	if IsDuplex(r) {

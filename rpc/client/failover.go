@@ -1,10 +1,12 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"sync/atomic"
@@ -16,14 +18,30 @@ import (
 // Cursor remembers which of several servers answered last.
 type Cursor struct{ at atomic.Uint32 }
 
+// maxSmallBody is the size up to which a body is copied. Package http sends the header and the body
+// in one packet only if it recognizes the body as memory.
+const maxSmallBody = 4 << 10
+
 // Send sends a request to the current server, and tries the next ones if the connection fails. A
 // request that may have arrived is never repeated here, because only the caller has its request id.
 func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*http.Response, error) {
 	has := r.Body != nil && r.Body != http.NoBody
+	var small []byte
 	var err error
+	if has && r.GetBody != nil && r.ContentLength > 0 && r.ContentLength <= maxSmallBody {
+		small, has = make([]byte, r.ContentLength), false
+		_, err = io.ReadFull(r.Body, small)
+		if r.Body.Close(); err != nil {
+			return nil, err
+		}
+	}
 	for range servers {
 		at := c.at.Load()
-		out := r.Clone(r.Context())
+		out := r.WithContext(r.Context()) // a shallow copy
+		if small != nil {
+			out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(small)), nil }
+			out.Body, _ = out.GetBody()
+		}
 		out.URL = urlAt(servers[int(at)%len(servers)], r.URL)
 		out.Host = ""
 		dropPlainToken(out)
@@ -96,6 +114,7 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 // dropPlainToken keeps a token from a Unix socket, which may belong to a host or to another cluster.
 func dropPlainToken(r *http.Request) {
 	if r.URL.Scheme != "https" {
+		r.Header = r.Header.Clone()
 		r.Header.Del("Authorization")
 	}
 }

@@ -2,14 +2,14 @@ package gate
 
 import (
 	"context"
+	"crypto/subtle"
 	"crypto/x509"
 	"net"
 	"net/http"
 	"os"
 	"strconv"
 	"strings"
-
-	"google.golang.org/protobuf/proto"
+	"sync/atomic"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
@@ -43,11 +43,17 @@ type Caller struct {
 
 type callerKey struct{}
 
+// lastTokenKey is the key of the last token on a connection, with its hash. Parsing it again would take as long as the whole access check.
+type (
+	lastTokenKey struct{}
+	hashedToken  struct{ bearer, hash string }
+)
+
 // ConnContext stores the process at the other end of a local connection.
 func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	c, ok := conn.(*socket.Conn)
 	if !ok {
-		return ctx
+		return context.WithValue(ctx, lastTokenKey{}, new(atomic.Pointer[hashedToken]))
 	}
 	return WithCaller(ctx, Caller{
 		Credential: &logv1.Credential{LocalUser: strconv.FormatUint(uint64(c.Peer.UID), 10)},
@@ -71,7 +77,7 @@ func CallerOf(ctx context.Context) Caller {
 // identifyCaller returns the caller with what it has proven, but without a principal.
 func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 	c := CallerOf(r.Context())
-	c.Credential = proto.CloneOf(c.Credential)
+	c.Credential = logv1.Clone(c.Credential)
 	if c.Local {
 		c.Credential.Key = self.Key
 		return c, nil
@@ -83,13 +89,31 @@ func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 	c.use, c.ticket, c.address = useOf(r), r.Header.Get(ticketHeader), r.Host
 	c.use.Holder, c.use.Target = c.Credential.Key, self.Key
 	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
-		token, err := mtls.ParseToken(bearer)
-		if err != nil {
+		var err error
+		if c.Credential.Token, err = hashToken(r.Context(), bearer); err != nil {
 			return c, apierr.Unauthenticated(err.Error(), "send all of the token that 'blixard token create' has printed")
 		}
-		c.Credential.Token = token.Hash()
 	}
 	return c, nil
+}
+
+// hashToken returns the hash under which the state would have a token.
+func hashToken(ctx context.Context, bearer string) (string, error) {
+	last, ok := ctx.Value(lastTokenKey{}).(*atomic.Pointer[hashedToken])
+	if !ok {
+		last = new(atomic.Pointer[hashedToken])
+	}
+	// The users of a proxy share its connections.
+	if t := last.Load(); t != nil && subtle.ConstantTimeCompare([]byte(t.bearer), []byte(bearer)) == 1 {
+		return t.hash, nil
+	}
+	token, err := mtls.ParseToken(bearer)
+	if err != nil {
+		return "", err
+	}
+	t := &hashedToken{bearer, token.Hash()}
+	last.Store(t)
+	return t.hash, nil
 }
 
 // AsServer returns a context for a change that a server makes with its own rights.

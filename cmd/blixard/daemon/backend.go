@@ -33,6 +33,7 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	if live == nil {
 		return nil, d.errNoNode()
 	}
+	live.loop.viewWasRead.Store(true)
 	if view := live.loop.view.Load(); stale && view != nil {
 		return view, nil
 	}

@@ -18,9 +18,10 @@ type loop struct {
 	env    core.Env
 	inbox  *inbox
 	status atomic.Pointer[core.Status]
-	// view is a frozen copy of the node's state, or nil if the state has changed since the last read.
-	// Several access checks of each request use it without a step.
-	view atomic.Pointer[cluster.State]
+	// view is a frozen copy of the node's current state, or nil. The access checks of each request use it
+	// without a step. A frozen state makes the next changes slower, so view is renewed only after a read.
+	view        atomic.Pointer[cluster.State]
+	viewWasRead atomic.Bool
 	// onStep, if set, is called with the output of every step.
 	onStep func(core.Output)
 	// onRemoved, if set, is called once when the cluster has removed this node.
@@ -59,6 +60,9 @@ func (l *loop) run() {
 			}
 		}
 		l.publishStatus()
+		if l.view.Load() == nil && l.viewWasRead.Swap(false) {
+			l.view.Store(l.node.View())
+		}
 	}
 }
 
@@ -67,7 +71,9 @@ func (l *loop) stepNode(now core.Time, in core.Input) error {
 	if err != nil {
 		return fmt.Errorf("the node can't continue after %T: %w", in, err)
 	}
-	l.publishView(out.Replies)
+	if v := l.view.Load(); v != nil && v.Revision() != l.node.State().Revision() {
+		l.view.Store(nil) // before the replies, so that a client reads its own writes
+	}
 	if l.onStep != nil {
 		l.onStep(out)
 	}
@@ -84,19 +90,6 @@ func (l *loop) stepNode(now core.Time, in core.Input) error {
 		l.env.Clients.Reply(r)
 	}
 	return nil
-}
-
-// publishView drops an outdated view, and keeps the current one of a reply. This precedes the effects
-// of the step, so that a client reads its own writes.
-func (l *loop) publishView(replies []core.Reply) {
-	if v := l.view.Load(); v != nil && v.Revision() != l.node.State().Revision() {
-		l.view.Store(nil)
-	}
-	for _, r := range replies {
-		if r.View != nil && r.View.Revision() == l.node.State().Revision() {
-			l.view.Store(r.View)
-		}
-	}
 }
 
 // publishStatus stores the node's status for other goroutines.

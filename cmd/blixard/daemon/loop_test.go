@@ -74,7 +74,7 @@ func TestCreateStaysCheap(t *testing.T) {
 	}{
 		{"allocations of the client and the server", allocations, 660},
 		{"bytes of the log entry", size(core.Log, ""), 900},
-		{"bytes of the VM's record", size(core.State, "v/"), 1530},
+		{"bytes of the VM's record", size(core.State, "v/"), 860},
 		{"bytes of the remembered answer", size(core.State, "d/"), 320},
 	} {
 		if t.Logf("%s: %.0f", cost.name, cost.got); cost.got == 0 || cost.got > cost.limit {

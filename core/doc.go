@@ -23,7 +23,7 @@
 //
 // At most one batch is in flight. During the write, Raft still gets messages and ticks, but its next
 // Ready waits. All work that accumulates goes into the next batch, which makes commits cheap under
-// load.
+// load. A leader also holds back the commands of clients until the previous ones are committed.
 //
 // A batch contains log entries, the hard state, and a bounded part of the applied state with its
 // index. A restart therefore loads the state and replays only the tail of the log. Votes,

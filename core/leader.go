@@ -32,8 +32,9 @@ type leader struct {
 	pushedTable         uint64           // Meta.network_revision at the last push of the table
 	nextTablePushAt     int64
 
-	queued      []*raftpb.Entry // commands of clients, for the next Ready
+	queued      []*raftpb.Entry // commands of clients that are not proposed yet
 	queuedBytes int
+	queuedUntil uint64 // the commit index for which they wait
 }
 
 // hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
@@ -99,8 +100,8 @@ func (l *leader) propose(cmd *logv1.Command) bool {
 	return l.proposeEntries([]*raftpb.Entry{l.newEntry(cmd)})
 }
 
-// queueCommand proposes a client's command before the next Ready. Raft sends a message to each follower for each
-// proposal, so the commands that arrive during a write share one. Each command keeps an entry of its own,
+// queueCommand proposes a client's command once the previous ones are committed, as in Nagle's algorithm (RFC 896).
+// The commands that arrive meanwhile share their messages and disk writes. Each keeps an entry of its own,
 // because its index is the revision, and a part of the uid. The client's server repeats a dropped command.
 func (l *leader) queueCommand(cmd *logv1.Command) {
 	e := l.newEntry(cmd)
@@ -112,7 +113,9 @@ func (l *leader) queueCommand(cmd *logv1.Command) {
 
 func (l *leader) proposeQueued() {
 	if len(l.queued) > 0 {
-		l.proposeEntries(l.queued)
+		if last, _ := l.log.LastIndex(); l.proposeEntries(l.queued) {
+			l.queuedUntil = last + 1
+		}
 		l.queued, l.queuedBytes = nil, 0
 	}
 }

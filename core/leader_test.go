@@ -270,7 +270,7 @@ func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 		r.commit().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
 		r.step(Shutdown{})
 		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
-		r.expectNone(r.step(Request{Command: cordonCommand(2)}).proposals())
+		r.expectNone(r.propose(cordonCommand(2)).proposals())
 		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2, Dropped: 1})
 	}
 }

@@ -179,10 +179,11 @@ func TestRequestIDIdentifiesOneMutationOfOnePrincipal(t *testing.T) {
 	r.expect(r.step(Request{ID: 31, Command: cmd, Stale: true, After: 5}).proposals(), cmd.GetCordon())
 	r.expectNone(r.step(Request{ID: 32, Command: cmd}).proposals())
 	r.step(Request{ID: 33, Command: changed}).expectFailure(33, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "in use", "new request id")
-	r.expect(r.step(Request{ID: 34, Command: foreign}).proposals(), cmd.GetCordon())
-	r.expect(r.commit().answered(), 31, 32, 34)
-
+	r.expect(r.step(Request{ID: 34, Command: foreign}).commit().answered(), 31, 32)
 	first := r.out.Replies[0].Response
+	r.expect(r.proposals(), cmd.GetCordon())
+	r.expect(r.commit().answered(), 34)
+
 	r.expect(r.step(Request{ID: 35, Command: cmd}).commit().out.Replies, Reply{ID: 35, Response: first})
 	r.step(Request{ID: 36, Command: cmd}).expectAfter(defaultTimeout, r.tickAnswered, 36)
 	r.tick().expectNone(r.node.server.clients.order)
@@ -272,17 +273,25 @@ func TestMutationDoesNotGetTheAnswerOfAnotherPayload(t *testing.T) {
 
 func TestWaitingRequestsShareOneAppendAndKeepTheirEntries(t *testing.T) {
 	r := newRig(t).lead()
-	r.slowDisk = true
-	first := r.lastIndex() + 1
-	for id := uint64(1); id <= 4; id++ {
-		r.step(Request{ID: id, Command: cordonCommand(id)})
+	r.step(Request{ID: 1, Command: cordonCommand(1)})
+	first := r.lastIndex()
+	for id := uint64(2); id <= 4; id++ {
+		r.expectNone(r.step(Request{ID: id, Command: cordonCommand(id)}).proposals())
 	}
-	r.slowDisk = false
-	r.step(r.finishWrite())
-	appends := slices.DeleteFunc(r.sent(raftpb.MsgApp), func(m Message) bool { return m.To != peerID })
+	r.expect(r.commit().answered(), 1)
+	appends := slices.DeleteFunc(r.sent(raftpb.MsgApp), func(m Message) bool { return m.To != peerID || len(m.Raft.Entries) == 0 })
 	r.expect([]int{len(appends), len(appends[0].Raft.Entries)}, 1, 3)
-	r.expect(r.commit().answered(), 1, 2, 3, 4)
+	r.expect(r.commit().answered(), 2, 3, 4)
 	for i, reply := range r.out.Replies {
-		r.expect(reply.Response.Revision, first+uint64(i))
+		r.expect(reply.Response.Revision, first+1+uint64(i))
 	}
+}
+
+func TestFollowerDoesNotAnswerTheFirstNoticeOfACommit(t *testing.T) {
+	r := newRig(t).follow()
+	r.hear(peerID, raftpb.MsgApp, appendAfter(r.lastIndex(), diskTerm, cordonCommand(1)))
+	r.expect(r.recipients(raftpb.MsgAppResp), peerID)
+	r.expectNone(r.replicate().recipients(raftpb.MsgAppResp))
+	r.expect(r.node.State().Revision(), r.lastIndex())
+	r.expect(r.replicate().recipients(raftpb.MsgAppResp), peerID) // the leader has lost the first answer
 }

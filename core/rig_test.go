@@ -206,6 +206,12 @@ func (r *rig) lastIndex() uint64 {
 	return last
 }
 
+// propose lets the leader propose a command of its own, which does not wait for a commit.
+func (r *rig) propose(cmd *logv1.Command) *rig {
+	r.node.server.leading.propose(cmd)
+	return r.step(nil)
+}
+
 func (r *rig) commit() *rig { return r.acknowledge(peerID, r.lastIndex()) }
 
 func (r *rig) acknowledge(from, index uint64) *rig {

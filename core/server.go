@@ -29,6 +29,9 @@ type server struct {
 	// lacks recently added servers, and one of those may be the leader.
 	peerAddresses map[uint64]string
 	senderKeys    map[uint64]string
+	// needlessAck is the index of an append that has only announced a commit, or 0. One answer with that index is not sent.
+	// A leader that lacks the first answer asks again after a heartbeat, and then announces nothing new.
+	needlessAck uint64
 
 	starts        starts
 	clients       clients
@@ -125,6 +128,9 @@ func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgSnap && m.Snapshot != nil {
 		m.Snapshot.Data = e.Snapshot
 	}
+	if m.GetType() == raftpb.MsgApp && len(m.Entries) == 0 && m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit() {
+		s.needlessAck = m.GetIndex()
+	}
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
 	s.contactOf(e.From).activeUntil = s.now.Boot + contactTimeout
@@ -176,8 +182,8 @@ func (s *server) tickCampaign() {
 // processReady handles Raft's Readys until none is left or one has to wait for the disk.
 func (s *server) processReady() error {
 	for !s.writer.busy {
-		if s.leading != nil {
-			s.leading.proposeQueued()
+		if l := s.leading; l != nil && len(l.queued) > 0 && s.raft.BasicStatus().GetCommit() >= l.queuedUntil {
+			l.proposeQueued()
 		}
 		s.rounds.maybeStart(s)
 		if !s.raft.HasReady() {
@@ -442,6 +448,10 @@ func (s *server) takeChanges() []cluster.Change {
 func (s *server) sendRaft(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgApp && m.GetTerm() < s.writer.hardState.GetTerm() {
 		return // a newer leader may have replaced its entries in the log, so lastStart could miss one
+	}
+	if m.GetType() == raftpb.MsgAppResp && !m.GetReject() && m.GetIndex() == s.needlessAck && s.needlessAck != 0 {
+		s.needlessAck = 0
+		return
 	}
 	msg := Message{To: m.GetTo(), Address: s.addressOf(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {

@@ -186,8 +186,8 @@ func TestSnapshotIsNotSentWithLaterState(t *testing.T) {
 	r := newRig(t)
 	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 	r.lead().slowDisk = true
-	r.step(Request{Command: cordonCommand(1)}).step(Request{Command: cordonCommand(2)}).acknowledge(peerID, r.lastIndex()+1).step(r.finishWrite())
-	r.rejectAppend(thirdID).step(Request{Command: cordonCommand(3)}).step(r.finishWrite()) // applies the first command
+	r.propose(cordonCommand(1)).propose(cordonCommand(2)).acknowledge(peerID, r.lastIndex()+1).step(r.finishWrite())
+	r.rejectAppend(thirdID).propose(cordonCommand(3)).step(r.finishWrite()) // applies the first command
 	r.expect(r.rejectAppend(14).step(r.finishWrite()).recipients(raftpb.MsgSnap), 14)
 	r.expect(r.hear(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).recipients(raftpb.MsgSnap), thirdID)
 }

@@ -81,11 +81,16 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	return rejectOversized(forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, nameServers(store, mux)))
 }
 
-// nameServers adds the addresses of the servers to the answers of the public API. Without a quorum, the
-// list may be older than the client's.
+// nameServers adds the addresses of the servers and of the leader to the answers of the public API. Without a
+// quorum, the list may be older than the client's.
 func nameServers(store backend.Store, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if st := store.Status(); r.TLS != nil && gate.IsPublic(r.URL.Path) && st.Identity.Server && st.Quorum && !st.Removed {
+			for _, n := range st.Servers {
+				if n.Id == st.Leader && n.Id != st.Identity.ID {
+					w.Header().Set(client.LeaderHeader, n.Address)
+				}
+			}
 			st.Leader = 0 // the order does not change with an election
 			w.Header().Set(client.ServersHeader, strings.Join(backend.ServerAddresses(st), ","))
 		}

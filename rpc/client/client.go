@@ -24,6 +24,8 @@ import (
 //   - accepts a call but doesn't respond in time;
 //   - doesn't begin a stream, or stops reading an upload.
 //
+// A client that changes several VMs also moves to the leader, if it has that address and can reach it.
+//
 // A mutation without a request id gets one, so that it is executed once despite retries. Retries
 // continue until the context ends, or for 30 s if it has no deadline. FollowResources and FollowLogs
 // resume interrupted streams.
@@ -166,6 +168,9 @@ func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 			defer cancel()
 		}
 		id, mutation := requestID(req)
+		if mutation {
+			c.approachLeader(req.Spec().Procedure)
+		}
 		if !mutation || id != "" {
 			return c.callWithRetries(ctx, next, req, mutation)
 		}

@@ -25,6 +25,7 @@ type serverList struct {
 	report  func([]string)
 	// header and sender are those of the last answer that was used.
 	header, sender string
+	leader         leaderSearch
 }
 
 func (l *serverList) get() []string { return *l.list.Load() }
@@ -64,6 +65,7 @@ func (c *Client) learnServers(resp *http.Response) {
 	l := &c.servers
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.leader.named = resp.Header.Get(LeaderHeader)
 	if !l.follows && l.report == nil || header == l.header && from.Host == l.sender {
 		return
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -58,6 +59,12 @@ func (l requestLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			name = m.GetName()
 		}
 		receipt.RequestID = cmp.Or(receipt.RequestID, strings.ToLower(givenID))
+		if batch, ok := req.Any().(*blixardv1.BatchCreateVMsRequest); ok {
+			for i, c := range receipt.Batch {
+				part := &gate.Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()}
+				l.write(ctx, req.Spec(), part, batch.Requests[i].Name, gate.WireError(req.Spec().Procedure, c.Err), took)
+			}
+		}
 		l.write(ctx, req.Spec(), receipt, name, err, took)
 		return resp, err
 	}

@@ -42,6 +42,8 @@ func TestResourcesHaveOneShape(t *testing.T) {
 					want = []string{"name", "stale"}
 				case strings.HasPrefix(verb, "Create"):
 					want = []string{"request_id", "name"}
+				case strings.HasPrefix(verb, "Batch"):
+					want = []string{"request_id", "requests"}
 				case slices.Contains(in, "request_id"):
 					want = []string{"request_id", "name", "uid", "revision"}
 					if name == "NameImage" { // the name is what changes

@@ -44,7 +44,6 @@ func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest)
 	if err != nil {
 		return nil, err
 	}
-	cmd.GetCreateVm().ValidateOnly, cmd.GetCreateVm().BeforeUpload = req.ValidateOnly, req.BeforeUpload
 	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))
 }
 
@@ -70,7 +69,8 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 		return nil, apierr.Invalid("await_client", "a stopped VM does not start its program", "set it in StartVM")
 	}
 	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
-		Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient}}}, nil
+		Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient,
+		ValidateOnly: req.ValidateOnly, BeforeUpload: req.BeforeUpload}}}, nil
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {

@@ -12,7 +12,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 // maxPlannedChanges limits the work of one PlanVMs.
@@ -50,8 +49,7 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		}
 		outcome := &blixardv1.VMOutcome{Node: o.Node, NoHostReason: o.NoHost}
 		if o.Refusal != nil {
-			outcome.Refusal = apierr.PublicDetail(o.Refusal)
-			outcome.Refusal.Field = resource.PublicPath(o.Refusal.Field)
+			outcome.Refusal = publicRefusal(o.Refusal)
 		} else if secret := change.GetCreateSecret(); secret != nil {
 			old := cluster.Secret(view, secret.Name)
 			outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, cmd.GetPutSecret().Encrypted)
@@ -65,7 +63,11 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChange) (*logv1.Command, error) {
 	switch req := change.GetRequest().(type) {
 	case *blixardv1.VMChange_Create:
-		return s.createCommand(ctx, req.Create)
+		cmd, err := s.createCommand(ctx, req.Create)
+		if err == nil {
+			cmd.GetCreateVm().ValidateOnly, cmd.GetCreateVm().BeforeUpload = false, false
+		}
+		return cmd, err
 	case *blixardv1.VMChange_Update:
 		cmd, err := s.updateCommand(ctx, req.Update, false)
 		if err == nil {

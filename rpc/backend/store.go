@@ -27,10 +27,10 @@ import (
 // reaches the client unchanged, a context error with the matching code, and any other error as
 // INTERNAL.
 type Node interface {
-	// Do submits one mutation as a core.Request and waits for its core.Reply.
-	// request_id, principal, payload_hash and op are filled in. A refusal by
-	// Apply is in Response.Error, not in the error.
-	Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error)
+	// Do submits mutations together and in order, each as a core.Request, and waits for all responses.
+	// request_id, principal, payload_hash and op are filled in. The refusal of one
+	// command is in its Response.Error, not in the error.
+	Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Response, error)
 	// Read returns a frozen state: linearizable, or the local copy if stale is set. Only servers call
 	// it.
 	Read(ctx context.Context, stale bool) (*cluster.State, error)
@@ -120,27 +120,61 @@ func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error
 	return apierr.From(ask(view))
 }
 
-// Execute runs a command, and returns a refusal as an error. A command without a request id gets
-// one. If that id has expired because this server lags, the command is retried with a new id.
-func (s Store) Execute(ctx context.Context, cmd *logv1.Command) (resp *logv1.Response, id string, err error) {
-	if err := setPayloadHash(cmd); err != nil {
-		return nil, cmd.RequestId, err
-	}
-	given, revision := cmd.RequestId != "", s.Status().Applied
-	for {
-		if !given { // the backend may still be reading the previous command
-			cmd = proto.CloneOf(cmd)
-			cmd.RequestId = client.NewRequestID(revision)
+// Change is a command with its result.
+type Change struct {
+	// RequestID replaces the id of the command.
+	RequestID string
+	Command   *logv1.Command
+	// Response is also set for a refusal by Apply.
+	Response *logv1.Response
+	// Err is the refusal of the command, or why the outcome is unknown.
+	Err error
+
+	// idRevision is set if Execute has created the id.
+	idRevision *uint64
+}
+
+// Execute runs the changes that have no error yet, and sets their results. A change without a request id
+// gets one. If that id has expired because this server lags, the change is retried with a new id.
+func (s Store) Execute(ctx context.Context, changes ...*Change) {
+	sent, cmds := make([]*Change, 0, len(changes)), make([]*logv1.Command, 0, len(changes))
+	for _, c := range changes {
+		if c.Err == nil {
+			c.Err = setPayloadHash(c.Command)
 		}
-		resp, err := s.Do(ctx, cmd)
-		switch {
-		case err != nil || resp.GetError() == nil:
-			return resp, cmd.RequestId, err
-		case given || resp.Error.Code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED || resp.Revision <= revision:
-			return resp, cmd.RequestId, &apierr.Refusal{Detail: resp.Error}
+		if c.Err != nil {
+			continue
 		}
-		revision = resp.Revision
+		if c.RequestID == "" {
+			c.createID(s.Status().Applied)
+		}
+		c.Command.RequestId = c.RequestID
+		sent, cmds = append(sent, c), append(cmds, c.Command)
 	}
+	if len(sent) == 0 {
+		return
+	}
+	responses, err := s.Do(ctx, cmds...)
+	var renewed []*Change
+	for i, c := range sent {
+		if c.Err = err; err != nil {
+			continue
+		}
+		c.Response = responses[i]
+		refusal := c.Response.GetError()
+		if refusal.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED && c.idRevision != nil && c.Response.Revision > *c.idRevision {
+			c.createID(c.Response.Revision)
+			renewed = append(renewed, c)
+		} else if refusal != nil {
+			c.Err = &apierr.Refusal{Detail: refusal}
+		}
+	}
+	s.Execute(ctx, renewed...)
+}
+
+// createID also copies the command, because the node may still be reading the previous attempt.
+func (c *Change) createID(revision uint64) {
+	c.RequestID, c.idRevision, c.Command, c.Response = client.NewRequestID(revision), &revision, proto.CloneOf(c.Command), nil
 }
 
 // setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
@@ -163,15 +197,13 @@ func setPayloadHash(cmd *logv1.Command) error {
 // Announce records that a node has an artifact, and retries while the cluster has no leader.
 func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
 	for {
-		resp, _, err := s.Execute(ctx, &logv1.Command{
-			Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op},
-		})
-		if apierr.Code(err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
-			return resp.GetArtifact(), err
+		c := &Change{Command: &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op}}}
+		if s.Execute(ctx, c); apierr.Code(c.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
+			return c.Response.GetArtifact(), c.Err
 		}
 		select {
 		case <-ctx.Done():
-			return nil, err
+			return nil, c.Err
 		case <-time.After(100 * time.Millisecond):
 		}
 	}

@@ -40,7 +40,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
 	permit.Edit: {
-		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
+		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",

@@ -32,33 +32,85 @@ func NewSubmitter(store backend.Store, grant ShareGranter) *Submitter {
 // Submit adds the request id and the caller in ctx to a command, and executes it. An empty id is
 // replaced by a new one.
 func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Command) (*logv1.Response, error) {
-	if err := s.store.CheckMember(); err != nil {
+	id, err := s.parseID(requestID)
+	if err != nil {
 		return nil, err
+	}
+	c := &backend.Change{RequestID: id, Command: cmd}
+	c.Err = s.prepare(ctx, c)
+	s.store.Execute(ctx, c)
+	record(ctx, Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()})
+	return c.Response, c.Err
+}
+
+// SubmitBatch is Submit for the changes that have no error yet, which enter the node together. A change
+// without an id gets one that depends only on batchID and its position, so that the batch can be repeated.
+//
+// Each change has a response or a refusal if the result is nil. Otherwise the caller must repeat the batch:
+//   - with a new id, after REQUEST_ID_EXPIRED, which means that this call has executed no change;
+//   - with the same id, after an error that leaves the outcome of a change unknown.
+func (s *Submitter) SubmitBatch(ctx context.Context, batchID string, changes []*backend.Change) error {
+	batchID, err := s.parseID(batchID)
+	if err != nil {
+		return err
+	}
+	if batchID == "" {
+		batchID = client.NewRequestID(s.store.Status().Applied)
+	}
+	var derived []*backend.Change
+	for i, c := range changes {
+		if c.RequestID == "" {
+			c.RequestID, derived = client.BatchRequestID(batchID, i), append(derived, c)
+		} else if c.Err == nil {
+			c.RequestID, c.Err = s.parseID(c.RequestID)
+		}
+		if c.Err == nil {
+			c.Err = s.prepare(ctx, c)
+		}
+	}
+	s.store.Execute(ctx, changes...)
+	receipt, isExecuted := Receipt{RequestID: batchID, Batch: changes}, false
+	for _, c := range changes {
+		receipt.Revision, isExecuted = max(receipt.Revision, c.Response.GetRevision()), isExecuted || c.Err == nil
+		if c.Err != nil && (apierr.Code(c.Err) == 0 || connect.CodeOf(apierr.Wire(c.Err)) == connect.CodeUnavailable) {
+			err = c.Err
+		}
+	}
+	for _, c := range derived {
+		if err == nil && !isExecuted && apierr.Code(c.Err) == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+			err = c.Err
+		}
+	}
+	record(ctx, receipt)
+	return err
+}
+
+// parseID returns a request id, which may be empty, in lower case. A node outside of a cluster accepts none.
+func (s *Submitter) parseID(requestID string) (string, error) {
+	if err := s.store.CheckMember(); err != nil {
+		return "", err
 	}
 	id := strings.ToLower(requestID)
 	if _, ok := command.RequestRevision(id); !ok && id != "" {
-		return nil, apierr.Invalid("request_id", fmt.Sprintf("%.80q is not REVISION-RANDOM", requestID),
+		return "", apierr.Invalid("request_id", fmt.Sprintf("%.80q is not REVISION-RANDOM", requestID),
 			"leave the field empty, or send an id such as "+client.NewRequestID(s.store.Status().Applied))
 	}
-	c := CallerOf(ctx)
-	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.Credential
+	return id, nil
+}
+
+// prepare adds the caller in ctx to a command, and returns why the command must not enter the log.
+func (s *Submitter) prepare(ctx context.Context, change *backend.Change) error {
+	c, cmd := CallerOf(ctx), change.Command
+	cmd.RequestId, cmd.Principal, cmd.Credential = change.RequestID, c.Name, c.Credential
 	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && call.RequestHeader().Get(client.IfSessionHeader) != "" {
 		if cmd.IfSession, _ = strconv.ParseUint(call.RequestHeader().Get(client.IfSessionHeader), 10, 64); cmd.IfSession == 0 {
-			return nil, apierr.Invalid(client.IfSessionHeader, "the header is not the id of a session", "use the id that CreateSession returned")
+			return apierr.Invalid(client.IfSessionHeader, "the header is not the id of a session", "use the id that CreateSession returned")
 		}
 	}
-	var resp *logv1.Response
-	err := s.admit(ctx, cmd)
-	if err == nil {
-		err = s.AdmitShares(ctx, cmd, cmd.GetCreateVm().GetValidateOnly() || cmd.GetUpdateVm().GetValidateOnly())
+	if err := s.admit(ctx, cmd); err != nil {
+		return err
 	}
-	if err == nil {
-		resp, id, err = s.store.Execute(ctx, cmd)
-	}
-	if r, ok := ctx.Value(receiptKey{}).(*Receipt); ok && r.Revision == 0 {
-		*r = Receipt{id, resp.GetRevision()}
-	}
-	return resp, err
+	return s.AdmitShares(ctx, cmd, cmd.GetCreateVm().GetValidateOnly() || cmd.GetUpdateVm().GetValidateOnly())
 }
 
 // admit returns why the caller's command must not enter the log.
@@ -82,9 +134,17 @@ type Receipt struct {
 	RequestID string
 	// Revision is the index of the log entry, or 0.
 	Revision uint64
+	// Batch has the changes of a batch. Revision is then that of the newest one.
+	Batch []*backend.Change
 }
 
 type receiptKey struct{}
+
+func record(ctx context.Context, receipt Receipt) {
+	if r, ok := ctx.Value(receiptKey{}).(*Receipt); ok && r.Revision == 0 {
+		*r = receipt
+	}
+}
 
 // WithReceipt returns the context for a request, and the receipt that Submit fills.
 func WithReceipt(ctx context.Context) (context.Context, *Receipt) {

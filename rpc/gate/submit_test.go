@@ -63,8 +63,8 @@ func TestPatientUserCannotFillTheState(t *testing.T) {
 	}
 	for i := range 511 { // 128 MiB, without the hours that the rate limit requires
 		resp, _ := n.Do(t.Context(), &logv1.Command{RequestId: client.NewRequestID(1), Principal: "ann", Tags: large, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: fmt.Sprint("v", i), Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
-		if resp.Error != nil {
-			t.Fatal(resp.Error)
+		if resp[0].Error != nil {
+			t.Fatal(resp[0].Error)
 		}
 	}
 	entries := len(w.Commands)

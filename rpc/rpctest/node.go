@@ -56,23 +56,32 @@ type Node struct {
 	Guests    *Guests
 }
 
-// Do and the next four methods implement backend.Node.
-func (n *Node) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
+// Do, Read, One, Await and Status implement backend.Node.
+func (n *Node) Do(ctx context.Context, cmds ...*logv1.Command) (responses []*logv1.Response, err error) {
 	n.Lock()
 	defer n.Unlock()
-	if n.Down {
-		return &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader", Advice: "retry"}}, nil
-	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if len(n.Refusals) > 0 {
-		code := n.Refusals[0]
-		n.Refusals = n.Refusals[1:]
-		n.index++
-		return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "refused by the test"}}, nil
+	for _, cmd := range cmds {
+		responses = append(responses, n.respond(cmd))
 	}
-	return n.Apply(cmd), nil
+	return responses, nil
+}
+
+func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
+	if n.Down {
+		return &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader", Advice: "retry"}}
+	}
+	var code logv1.ErrorCode
+	if len(n.Refusals) > 0 {
+		code, n.Refusals = n.Refusals[0], n.Refusals[1:]
+	}
+	if code == 0 {
+		return n.Apply(cmd)
+	}
+	n.index++
+	return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "refused by the test"}}
 }
 
 func (n *Node) Read(_ context.Context, stale bool) (*cluster.State, error) {

@@ -29,7 +29,7 @@ type World struct {
 	Down bool
 	// Passed is added to the logged time, in nanoseconds.
 	Passed uint64
-	// Refusals are the results of the next commands, one for each.
+	// Refusals are the results of the next commands, one for each. With 0, the command is applied.
 	Refusals []logv1.ErrorCode
 
 	index uint64

@@ -16,7 +16,7 @@ var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 	Message: "this node is not in a cluster",
 	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join TOKEN' to join one"}}
 
-func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
+func (d *daemon) Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Response, error) {
 	live := d.live.Load()
 	if live == nil {
 		return nil, d.errNoNode()
@@ -24,8 +24,11 @@ func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, e
 	if d.leaving.Load() {
 		return nil, errLeaving
 	}
-	r, err := live.callNode(ctx, live.loop, core.Request{Command: cmd})
-	return r.Response, err
+	requests, responses := make([]core.Request, len(cmds)), make([]*logv1.Response, len(cmds))
+	for i, cmd := range cmds {
+		requests[i].Command = cmd
+	}
+	return responses, live.sendRequests(ctx, live.loop, requests, func(i int, r core.Reply) { responses[i] = r.Response })
 }
 
 func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {

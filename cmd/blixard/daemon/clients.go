@@ -18,7 +18,7 @@ type clients struct {
 }
 
 // Reply delivers a reply, or drops it if the caller has left. Reply never blocks, because each
-// channel has a buffer for its one reply.
+// channel has a buffer for all of its replies.
 func (c *clients) Reply(r core.Reply) {
 	if w, ok := c.waiting.LoadAndDelete(r.ID); ok {
 		w.(chan core.Reply) <- r
@@ -26,28 +26,46 @@ func (c *clients) Reply(r core.Reply) {
 }
 
 // callNode sends a request to the node, and waits for the reply.
-func (c *clients) callNode(ctx context.Context, l *loop, r core.Request) (core.Reply, error) {
-	r.ID = c.lastID.Add(1)
+func (c *clients) callNode(ctx context.Context, l *loop, r core.Request) (reply core.Reply, err error) {
+	err = c.sendRequests(ctx, l, []core.Request{r}, func(_ int, r core.Reply) { reply = r })
+	if reply.Error != nil {
+		err = &apierr.Refusal{Detail: reply.Error}
+	}
+	return reply, err
+}
+
+// sendRequests sends requests to the node together, and passes each reply to receive, with the position of its request.
+func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Request, receive func(int, core.Reply)) error {
+	var timeout int64
 	if d, ok := ctx.Deadline(); ok {
 		// The node times out first, because its refusal explains more than an expired deadline.
-		r.Timeout = max(int64(time.Until(d))*9/10, int64(time.Millisecond))
+		timeout = max(int64(time.Until(d))*9/10, int64(time.Millisecond))
 	}
-	answer := make(chan core.Reply, 1)
-	c.waiting.Store(r.ID, answer)
-	defer c.waiting.Delete(r.ID)
-	l.inbox.put(r)
-	select {
-	case a := <-answer:
-		if a.Error != nil {
-			return a, &apierr.Refusal{Detail: a.Error}
+	count := uint64(len(requests))
+	first := c.lastID.Add(count) - count + 1
+	answers, inputs := make(chan core.Reply, count), make([]core.Input, count)
+	for i, r := range requests {
+		r.ID, r.Timeout = first+uint64(i), timeout
+		c.waiting.Store(r.ID, answers)
+		inputs[i] = r
+	}
+	l.inbox.put(inputs...)
+	var err error
+	for left := count; left > 0 && err == nil; left-- {
+		select {
+		case a := <-answers:
+			receive(int(a.ID-first), a)
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		case <-l.done:
+			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN, "",
+				"this node is shutting down; whether the change was made is not known", "repeat the request at another server, with the same request id")
 		}
-		return a, nil
-	case <-ctx.Done():
-		return core.Reply{}, context.Cause(ctx)
-	case <-l.done:
-		return core.Reply{}, &apierr.Refusal{Detail: &logv1.Error{
-			Code:    logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN,
-			Message: "this node is shutting down; whether the change was made is not known",
-			Advice:  "repeat the request at another server, with the same request id"}}
 	}
+	if err != nil {
+		for i := range count {
+			c.waiting.Delete(first + i)
+		}
+	}
+	return err
 }

@@ -29,11 +29,11 @@ func newInbox() *inbox {
 	return b
 }
 
-// put queues an input; once the inbox is closed it is dropped.
-func (b *inbox) put(in core.Input) {
+// put queues one or more inputs of one type, which the loop takes together. A closed inbox drops them.
+func (b *inbox) put(inputs ...core.Input) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	switch in.(type) {
+	switch inputs[0].(type) {
 	case core.Receive, core.Request:
 		for len(b.queue) >= inboxCapacity && !b.closed {
 			b.notFull.Wait()
@@ -47,7 +47,7 @@ func (b *inbox) put(in core.Input) {
 	if b.closed {
 		return
 	}
-	b.queue = append(b.queue, in)
+	b.queue = append(b.queue, inputs...)
 	b.notEmpty.Signal()
 }
 

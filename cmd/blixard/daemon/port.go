@@ -78,8 +78,8 @@ func (d *daemon) publishAddress(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if resp.Error != nil {
-			return &apierr.Refusal{Detail: resp.Error}
+		if resp[0].Error != nil {
+			return &apierr.Refusal{Detail: resp[0].Error}
 		}
 	}
 	return d.renewCertificate(ctx)

@@ -1790,6 +1790,176 @@ func (x *CreateVMRequest) GetBeforeUpload() bool {
 	return false
 }
 
+type BatchCreateVMsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each request without an id gets one that is derived from this id and from its position.
+	RequestId string `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// At most 1000, with at most 4 MiB together.
+	Requests      []*CreateVMRequest `protobuf:"bytes,2,rep,name=requests,proto3" json:"requests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchCreateVMsRequest) Reset() {
+	*x = BatchCreateVMsRequest{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchCreateVMsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchCreateVMsRequest) ProtoMessage() {}
+
+func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchCreateVMsRequest.ProtoReflect.Descriptor instead.
+func (*BatchCreateVMsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *BatchCreateVMsRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *BatchCreateVMsRequest) GetRequests() []*CreateVMRequest {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+type BatchCreateVMsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each request, in the same order.
+	Results       []*CreateVMResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchCreateVMsResponse) Reset() {
+	*x = BatchCreateVMsResponse{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchCreateVMsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchCreateVMsResponse) ProtoMessage() {}
+
+func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchCreateVMsResponse.ProtoReflect.Descriptor instead.
+func (*BatchCreateVMsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *BatchCreateVMsResponse) GetResults() []*CreateVMResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+// CreateVMResult is the answer that CreateVM would have returned: either vm or error is set.
+type CreateVMResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id with which CreateVM repeats this request alone.
+	RequestId string `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Vm        *VM    `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	Error     *Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// The gRPC code of the error.
+	Code          uint32 `protobuf:"varint,4,opt,name=code,proto3" json:"code,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateVMResult) Reset() {
+	*x = CreateVMResult{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateVMResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateVMResult) ProtoMessage() {}
+
+func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateVMResult.ProtoReflect.Descriptor instead.
+func (*CreateVMResult) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *CreateVMResult) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *CreateVMResult) GetVm() *VM {
+	if x != nil {
+		return x.Vm
+	}
+	return nil
+}
+
+func (x *CreateVMResult) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *CreateVMResult) GetCode() uint32 {
+	if x != nil {
+		return x.Code
+	}
+	return 0
+}
+
 // TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
 // host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled.
 type TakeOver struct {
@@ -1804,7 +1974,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1986,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1999,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -1857,7 +2027,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +2039,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +2052,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -1917,7 +2087,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1929,7 +2099,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1942,7 +2112,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -1993,7 +2163,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2175,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2188,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2069,7 +2239,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2251,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2264,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2199,7 +2369,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2381,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2394,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2293,7 +2463,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2475,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2488,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -2378,7 +2548,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2560,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2573,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2457,7 +2627,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2639,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2652,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2541,7 +2711,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2723,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2736,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2616,7 +2786,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2798,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2811,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2690,7 +2860,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2872,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2885,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -2785,7 +2955,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2967,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2980,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -2883,7 +3053,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +3065,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +3078,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -2981,7 +3151,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3163,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3176,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3060,7 +3230,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3242,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3255,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3134,7 +3304,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3316,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3329,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3186,7 +3356,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3368,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3381,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -3241,7 +3411,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3423,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3436,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -3329,7 +3499,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3511,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3524,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -3382,7 +3552,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3564,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3577,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3440,7 +3610,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3622,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3635,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3515,7 +3685,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3527,7 +3697,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3540,7 +3710,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -3574,7 +3744,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3756,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3769,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -3699,7 +3869,7 @@ type PlanVMsResponse struct {
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3711,7 +3881,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3724,7 +3894,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -3751,7 +3921,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3933,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3946,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -3831,7 +4001,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +4013,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +4026,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -3921,7 +4091,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4103,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4116,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4128,7 +4298,19 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
+	"\x15BatchCreateVMsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x127\n" +
+	"\brequests\x18\x02 \x03(\v2\x1b.blixard.v1.CreateVMRequestR\brequests\"N\n" +
+	"\x16BatchCreateVMsResponse\x124\n" +
+	"\aresults\x18\x01 \x03(\v2\x1a.blixard.v1.CreateVMResultR\aresults\"\x8c\x01\n" +
+	"\x0eCreateVMResult\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x1e\n" +
+	"\x02vm\x18\x02 \x01(\v2\x0e.blixard.v1.VMR\x02vm\x12'\n" +
+	"\x05error\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\x05error\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\rR\x04code\"<\n" +
 	"\bTakeOver\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
@@ -4380,9 +4562,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x12\x1e\n" +
 	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v\x12\x17\n" +
 	"\x13VM_CONDITION_BOOTED\x10\f\x12\x17\n" +
-	"\x13VM_CONDITION_COPIED\x10\r2\xd6\t\n" +
+	"\x13VM_CONDITION_COPIED\x10\r2\xaf\n" +
+	"\n" +
 	"\tVMService\x127\n" +
-	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x126\n" +
+	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x12W\n" +
+	"\x0eBatchCreateVMs\x12!.blixard.v1.BatchCreateVMsRequest\x1a\".blixard.v1.BatchCreateVMsResponse\x126\n" +
 	"\x05GetVM\x12\x18.blixard.v1.GetVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12G\n" +
 	"\aListVMs\x12\x1a.blixard.v1.ListVMsRequest\x1a\x1b.blixard.v1.ListVMsResponse\"\x03\x90\x02\x01\x127\n" +
 	"\bUpdateVM\x12\x1b.blixard.v1.UpdateVMRequest\x1a\x0e.blixard.v1.VM\x127\n" +
@@ -4416,7 +4600,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -4436,65 +4620,68 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VMBuild)(nil),                   // 15: blixard.v1.VMBuild
 	(*VMMigration)(nil),               // 16: blixard.v1.VMMigration
 	(*CreateVMRequest)(nil),           // 17: blixard.v1.CreateVMRequest
-	(*TakeOver)(nil),                  // 18: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 19: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 20: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 21: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 22: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 23: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 24: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 25: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 26: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 27: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 28: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 29: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 30: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 31: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 32: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 33: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 34: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 35: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 36: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 37: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 38: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 39: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 40: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 41: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 42: blixard.v1.PlanVMsResponse
-	(*VMOutcome)(nil),                 // 43: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 44: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 45: blixard.v1.StreamVMLogsResponse
-	nil,                               // 46: blixard.v1.VM.LabelsEntry
-	nil,                               // 47: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 48: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 49: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 50: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 51: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 52: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 53: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 54: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 55: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 56: blixard.v1.Hypervisor
-	(Protocol)(0),                     // 57: blixard.v1.Protocol
-	(*Replication)(nil),               // 58: blixard.v1.Replication
-	(*durationpb.Duration)(nil),       // 59: google.protobuf.Duration
-	(*CreateVolumeRequest)(nil),       // 60: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 61: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 62: blixard.v1.CreateSecretRequest
+	(*BatchCreateVMsRequest)(nil),     // 18: blixard.v1.BatchCreateVMsRequest
+	(*BatchCreateVMsResponse)(nil),    // 19: blixard.v1.BatchCreateVMsResponse
+	(*CreateVMResult)(nil),            // 20: blixard.v1.CreateVMResult
+	(*TakeOver)(nil),                  // 21: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 22: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 23: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 24: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 25: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 26: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 27: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 28: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 29: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 30: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 31: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 32: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 33: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 34: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 35: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 36: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 37: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 38: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 39: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 40: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 41: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 42: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 43: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 44: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 45: blixard.v1.PlanVMsResponse
+	(*VMOutcome)(nil),                 // 46: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 47: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 48: blixard.v1.StreamVMLogsResponse
+	nil,                               // 49: blixard.v1.VM.LabelsEntry
+	nil,                               // 50: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 51: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 52: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 53: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 54: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 55: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 56: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 57: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 58: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 59: blixard.v1.Hypervisor
+	(Protocol)(0),                     // 60: blixard.v1.Protocol
+	(*Replication)(nil),               // 61: blixard.v1.Replication
+	(*durationpb.Duration)(nil),       // 62: google.protobuf.Duration
 	(*Error)(nil),                     // 63: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 64: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 65: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 66: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	46, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	47, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	54, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	55, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	55, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	49, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	50, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	57, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	58, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	58, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	54, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	56, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	57, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	59, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	9,  // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
@@ -4505,87 +4692,93 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	15, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
 	13, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
 	11, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	54, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	57, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	58, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	58, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	57, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	60, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	61, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	61, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
 	4,  // 25: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	54, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	54, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	59, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	48, // 29: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	49, // 30: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	55, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	18, // 32: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	50, // 33: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 34: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	55, // 35: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	51, // 36: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	52, // 37: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	59, // 38: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	59, // 39: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	59, // 40: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	53, // 41: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	59, // 42: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 43: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	59, // 44: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	36, // 45: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	55, // 46: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	54, // 47: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	15, // 48: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	55, // 49: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	39, // 50: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	41, // 51: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	17, // 52: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	22, // 53: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	60, // 54: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	61, // 55: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	62, // 56: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	43, // 57: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	63, // 58: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	17, // 59: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 60: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	20, // 61: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	22, // 62: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	23, // 63: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	24, // 64: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	25, // 65: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	26, // 66: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	27, // 67: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	28, // 68: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	29, // 69: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	30, // 70: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	31, // 71: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	32, // 72: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	33, // 73: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	34, // 74: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	37, // 75: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	40, // 76: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	44, // 77: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 78: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	6,  // 79: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	21, // 80: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 81: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 82: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 83: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 84: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 85: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 86: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 87: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 88: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 89: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 90: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 91: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 92: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	35, // 93: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	38, // 94: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	42, // 95: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	45, // 96: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	78, // [78:97] is the sub-list for method output_type
-	59, // [59:78] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	57, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	57, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	62, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	51, // 29: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	52, // 30: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	58, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	21, // 32: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	17, // 33: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
+	20, // 34: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
+	6,  // 35: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
+	63, // 36: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	53, // 37: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 38: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	58, // 39: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	54, // 40: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	55, // 41: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	62, // 42: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	62, // 43: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	62, // 44: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	56, // 45: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	62, // 46: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 47: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	62, // 48: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	39, // 49: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	58, // 50: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	57, // 51: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	15, // 52: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	58, // 53: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	42, // 54: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	44, // 55: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	17, // 56: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	25, // 57: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	64, // 58: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	65, // 59: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	66, // 60: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	46, // 61: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	63, // 62: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	17, // 63: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	18, // 64: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	22, // 65: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	23, // 66: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	25, // 67: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	26, // 68: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	27, // 69: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	28, // 70: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	29, // 71: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	30, // 72: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	31, // 73: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	32, // 74: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	33, // 75: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	34, // 76: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	35, // 77: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	36, // 78: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	37, // 79: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	40, // 80: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	43, // 81: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	47, // 82: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 83: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	19, // 84: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 85: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	24, // 86: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 87: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 88: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 89: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 90: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 91: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 92: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 93: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 94: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 95: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 96: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 97: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 98: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	38, // 99: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	41, // 100: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	45, // 101: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	48, // 102: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	83, // [83:103] is the sub-list for method output_type
+	63, // [63:83] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -4600,8 +4793,8 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[3].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[24].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[35].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[27].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[38].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -4614,7 +4807,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   48,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -35,6 +35,9 @@ const (
 const (
 	// VMServiceCreateVMProcedure is the fully-qualified name of the VMService's CreateVM RPC.
 	VMServiceCreateVMProcedure = "/blixard.v1.VMService/CreateVM"
+	// VMServiceBatchCreateVMsProcedure is the fully-qualified name of the VMService's BatchCreateVMs
+	// RPC.
+	VMServiceBatchCreateVMsProcedure = "/blixard.v1.VMService/BatchCreateVMs"
 	// VMServiceGetVMProcedure is the fully-qualified name of the VMService's GetVM RPC.
 	VMServiceGetVMProcedure = "/blixard.v1.VMService/GetVM"
 	// VMServiceListVMsProcedure is the fully-qualified name of the VMService's ListVMs RPC.
@@ -80,6 +83,9 @@ type VMServiceClient interface {
 	// CreateVM stores a VM and chooses its host. The VM starts by itself.
 	// ALREADY_EXISTS: another VM has the name, or is still being deleted.
 	CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error)
+	// BatchCreateVMs is CreateVM for many VMs. Each request succeeds or fails alone.
+	// UNAVAILABLE: some requests may have been executed; repeat the call with the same request_id.
+	BatchCreateVMs(context.Context, *v1.BatchCreateVMsRequest) (*v1.BatchCreateVMsResponse, error)
 	GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error)
 	// ListVMs returns VMs in the order of their names.
 	ListVMs(context.Context, *v1.ListVMsRequest) (*v1.ListVMsResponse, error)
@@ -136,6 +142,12 @@ func NewVMServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...c
 			httpClient,
 			baseURL+VMServiceCreateVMProcedure,
 			connect.WithSchema(vMServiceMethods.ByName("CreateVM")),
+			connect.WithClientOptions(opts...),
+		),
+		batchCreateVMs: connect.NewClient[v1.BatchCreateVMsRequest, v1.BatchCreateVMsResponse](
+			httpClient,
+			baseURL+VMServiceBatchCreateVMsProcedure,
+			connect.WithSchema(vMServiceMethods.ByName("BatchCreateVMs")),
 			connect.WithClientOptions(opts...),
 		),
 		getVM: connect.NewClient[v1.GetVMRequest, v1.VM](
@@ -258,6 +270,7 @@ func NewVMServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...c
 // vMServiceClient implements VMServiceClient.
 type vMServiceClient struct {
 	createVM          *connect.Client[v1.CreateVMRequest, v1.VM]
+	batchCreateVMs    *connect.Client[v1.BatchCreateVMsRequest, v1.BatchCreateVMsResponse]
 	getVM             *connect.Client[v1.GetVMRequest, v1.VM]
 	listVMs           *connect.Client[v1.ListVMsRequest, v1.ListVMsResponse]
 	updateVM          *connect.Client[v1.UpdateVMRequest, v1.VM]
@@ -281,6 +294,15 @@ type vMServiceClient struct {
 // CreateVM calls blixard.v1.VMService.CreateVM.
 func (c *vMServiceClient) CreateVM(ctx context.Context, req *v1.CreateVMRequest) (*v1.VM, error) {
 	response, err := c.createVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// BatchCreateVMs calls blixard.v1.VMService.BatchCreateVMs.
+func (c *vMServiceClient) BatchCreateVMs(ctx context.Context, req *v1.BatchCreateVMsRequest) (*v1.BatchCreateVMsResponse, error) {
+	response, err := c.batchCreateVMs.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -450,6 +472,9 @@ type VMServiceHandler interface {
 	// CreateVM stores a VM and chooses its host. The VM starts by itself.
 	// ALREADY_EXISTS: another VM has the name, or is still being deleted.
 	CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error)
+	// BatchCreateVMs is CreateVM for many VMs. Each request succeeds or fails alone.
+	// UNAVAILABLE: some requests may have been executed; repeat the call with the same request_id.
+	BatchCreateVMs(context.Context, *v1.BatchCreateVMsRequest) (*v1.BatchCreateVMsResponse, error)
 	GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error)
 	// ListVMs returns VMs in the order of their names.
 	ListVMs(context.Context, *v1.ListVMsRequest) (*v1.ListVMsResponse, error)
@@ -502,6 +527,12 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 		VMServiceCreateVMProcedure,
 		svc.CreateVM,
 		connect.WithSchema(vMServiceMethods.ByName("CreateVM")),
+		connect.WithHandlerOptions(opts...),
+	)
+	vMServiceBatchCreateVMsHandler := connect.NewUnaryHandlerSimple(
+		VMServiceBatchCreateVMsProcedure,
+		svc.BatchCreateVMs,
+		connect.WithSchema(vMServiceMethods.ByName("BatchCreateVMs")),
 		connect.WithHandlerOptions(opts...),
 	)
 	vMServiceGetVMHandler := connect.NewUnaryHandlerSimple(
@@ -622,6 +653,8 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 		switch r.URL.Path {
 		case VMServiceCreateVMProcedure:
 			vMServiceCreateVMHandler.ServeHTTP(w, r)
+		case VMServiceBatchCreateVMsProcedure:
+			vMServiceBatchCreateVMsHandler.ServeHTTP(w, r)
 		case VMServiceGetVMProcedure:
 			vMServiceGetVMHandler.ServeHTTP(w, r)
 		case VMServiceListVMsProcedure:
@@ -669,6 +702,10 @@ type UnimplementedVMServiceHandler struct{}
 
 func (UnimplementedVMServiceHandler) CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.CreateVM is not implemented"))
+}
+
+func (UnimplementedVMServiceHandler) BatchCreateVMs(context.Context, *v1.BatchCreateVMsRequest) (*v1.BatchCreateVMsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.BatchCreateVMs is not implemented"))
 }
 
 func (UnimplementedVMServiceHandler) GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error) {

@@ -2147,6 +2147,19 @@ class DemoteNodeRequest(TypedDict, total=False):
     revision: Int64
 
 
+class ProfileNodeRequest(TypedDict, total=False):
+    name: str
+    # One of cpu, mutex, block, heap, allocs and goroutine.
+    kind: str
+    # How long to record cpu, mutex or block, at most 10 min (default 30 s). The other kinds take no duration.
+    duration: str
+
+
+class ProfileNodeResponse(TypedDict, total=False):
+    # The next part of the file. A message without data is a heartbeat.
+    data: str
+
+
 class CreateSecretRequest(TypedDict, total=False):
     requestId: str
     name: str
@@ -2580,6 +2593,41 @@ class TakeOver(TypedDict, total=False):
     directory: str
 
 
+class BatchCreateVMsRequest(TypedDict, total=False):
+    # Each request without an id gets one that is derived from this id and from its position.
+    requestId: str
+    # At most 1000, with at most 4 MiB together.
+    requests: list[CreateVMRequest]
+
+
+class BatchCreateVMsResponse(TypedDict, total=False):
+    # One for each request, in the same order.
+    results: list[CreateVMResult]
+
+
+class CreateVMResult(TypedDict, total=False):
+    """CreateVMResult is the answer that CreateVM would have returned: either vm or error is set."""
+    # The id with which CreateVM repeats this request alone.
+    requestId: str
+    vm: VM
+    error: Error
+    # The gRPC code of the error.
+    code: int
+
+
+class Error(TypedDict, total=False):
+    """Error is the detail of each error that Blixard returns."""
+    # One word for programs that never changes, such as Conflict or NotFound. docs/api.md lists
+    # them.
+    reason: str
+    # A sentence for people.
+    message: str
+    # What to do next.
+    advice: str
+    # The field of the request that is not valid; empty: none.
+    field: str
+
+
 class GetVMRequest(TypedDict, total=False):
     name: str
     # Return the local copy of the server, which may be out of date.
@@ -2844,19 +2892,6 @@ class VMOutcome(TypedDict, total=False):
     refusal: Error
     # With create_secret: the secret exists, and has this value.
     unchanged: bool
-
-
-class Error(TypedDict, total=False):
-    """Error is the detail of each error that Blixard returns."""
-    # One word for programs that never changes, such as Conflict or NotFound. docs/api.md lists
-    # them.
-    reason: str
-    # A sentence for people.
-    message: str
-    # What to do next.
-    advice: str
-    # The field of the request that is not valid; empty: none.
-    field: str
 
 
 class StreamVMLogsRequest(TypedDict, total=False):
@@ -3302,6 +3337,11 @@ class Methods:
         """CreateVM stores a VM and chooses its host. The VM starts by itself.
         ALREADY_EXISTS: another VM has the name, or is still being deleted."""
         return self.call("VMService", "CreateVM", request, True)
+
+    def batch_create_vms(self, **request: Unpack[BatchCreateVMsRequest]) -> BatchCreateVMsResponse:
+        """BatchCreateVMs is CreateVM for many VMs. Each request succeeds or fails alone.
+        UNAVAILABLE: some requests may have been executed; repeat the call with the same request_id."""
+        return self.call("VMService", "BatchCreateVMs", request, True)
 
     def get_vm(self, **request: Unpack[GetVMRequest]) -> VM:
         return self.call("VMService", "GetVM", request, False)

@@ -1,0 +1,49 @@
+package api
+
+import (
+	"context"
+	"fmt"
+
+	"connectrpc.com/connect"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// maxBatch limits how long one call can delay the requests of others.
+const maxBatch = 1000
+
+func (s vmService) BatchCreateVMs(ctx context.Context, req *blixardv1.BatchCreateVMsRequest) (*blixardv1.BatchCreateVMsResponse, error) {
+	if len(req.Requests) > maxBatch {
+		return nil, apierr.Invalid("requests", fmt.Sprintf("the batch has %d requests", len(req.Requests)), fmt.Sprintf("send at most %d at once", maxBatch))
+	}
+	changes := make([]*backend.Change, len(req.Requests))
+	for i, r := range req.Requests {
+		changes[i] = &backend.Change{RequestID: r.RequestId}
+		changes[i].Command, changes[i].Err = s.createCommand(ctx, r)
+	}
+	if err := s.changes.SubmitBatch(ctx, req.RequestId, changes); err != nil {
+		return nil, err
+	}
+	out := &blixardv1.BatchCreateVMsResponse{Results: make([]*blixardv1.CreateVMResult, len(changes))}
+	for i, c := range changes {
+		result := &blixardv1.CreateVMResult{RequestId: c.RequestID}
+		if refusal, _ := apierr.Refused(c.Err); refusal != nil {
+			result.Error, result.Code = publicRefusal(refusal), uint32(connect.CodeOf(apierr.Wire(c.Err)))
+		} else {
+			result.Vm = s.convertVM(ctx, c.Response.GetVm())
+		}
+		out.Results[i] = result
+	}
+	return out, nil
+}
+
+// publicRefusal converts a refusal that is a part of an answer.
+func publicRefusal(refusal *logv1.Error) *blixardv1.Error {
+	detail := apierr.PublicDetail(refusal)
+	detail.Field = resource.PublicPath(refusal.Field)
+	return detail
+}

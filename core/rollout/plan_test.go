@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -55,6 +56,24 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 	return vm, line
 }
 
+// answer sets the result of a request. The cluster refuses to create a VM that exists.
+func (c *fake) answer(req proto.Message, res *Result) (line string) {
+	batch, ok := req.(*blixardv1.BatchCreateVMsRequest)
+	if res.Batch = nil; !ok {
+		res.VM, line = c.apply(req)
+		return line
+	}
+	for _, create := range batch.Requests {
+		if named(c.VMs, create.Name) != nil {
+			res.Batch = append(res.Batch, Result{Err: errors.New("exists")})
+			continue
+		}
+		vm, created := c.apply(create)
+		res.Batch, line = append(res.Batch, Result{VM: vm}), line+created
+	}
+	return line
+}
+
 // expect deploys a fleet, and compares its requests, pauses and the VMs that are reported as up.
 func (c *fake) expect(f *Fleet, o Options, want string) *Plan {
 	c.t.Helper()
@@ -73,7 +92,7 @@ func (c *fake) expect(f *Fleet, o Options, want string) *Plan {
 		} else if step.PauseMs > pollMs {
 			lines = append(lines, "pause")
 		}
-		res.VM, line = c.apply(step.Request)
+		line = c.answer(step.Request, &res)
 		lines = append(lines, strings.Fields(line)...)
 	}
 	if got := strings.Join(lines, " "); got != want {
@@ -104,7 +123,7 @@ func shop(services ...*Service) *Fleet {
 func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 	c, web, db := newFake(t, 1), service("web", "w:1"), service("db", "d:1")
 	web.Replicas, web.DependsOn = new(uint32(3)), []Dependency{{Service: "db", Condition: Healthy, Restart: true}}
-	c.expect(shop(web, db), Options{}, "+data +db +web-1 +web-2 +web-3 up:db up:web-1 up:web-2 up:web-3")
+	c.expect(shop(web, db), Options{}, "+data +db +web-1+web-2+web-3 up:db up:web-1 up:web-2 up:web-3")
 	web.Update = UpdateConfig{Parallelism: 2, DelayMs: 5000}
 	db = service("db", "d:2")
 	db.Update.StartFirst = true
@@ -123,7 +142,7 @@ func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 			}
 			break
 		}
-		res.VM, _ = c.apply(req)
+		c.answer(req, &res)
 	}
 	if p, _ := NewPlan(shop(web, db), &c.Cluster, Options{}); p.Submissions()[0].Name != "web-3" {
 		t.Error("the replica that is down is not the first")
@@ -144,7 +163,7 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	*db.Replicas = 0
 	c.expect(f, Options{}, "-db -db-2")
 	*db.Replicas = 2
-	c.expect(f, Options{}, "+db-1 +db-2 up:db-1 up:db-2")
+	c.expect(f, Options{}, "+db-1+db-2 up:db-1 up:db-2")
 	if p, _ := NewPlan(shop(service("db", "d:1", "data")), &c.Cluster, Options{}); len(p.Warnings) > 0 {
 		t.Errorf("the first replica loses its volume: %q", p.Warnings)
 	}
@@ -224,7 +243,7 @@ func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
 func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
 	c, web := newFake(t, 1), service("web", "w:1")
 	web.Replicas = new(uint32(2))
-	c.expect(shop(web), Options{}, "+data +web-1 +web-2 up:web-1 up:web-2")
+	c.expect(shop(web), Options{}, "+data +web-1+web-2 up:web-1 up:web-2")
 	failed := named(c.VMs, "web-2")
 	record := RecordOf(failed.Annotations)
 	record.Pending = failed.Generation
@@ -256,11 +275,29 @@ func TestRolloutGivesDependencyALimitedHeadStart(t *testing.T) {
 	p, _ := NewPlan(shop(web, service("db", "d:1")), &c.Cluster, Options{})
 	r, res := New(p), Result{}
 	for line := ""; line != "+web" && res.NowMs < 2*headStartMs; res.NowMs += 1000 {
-		if res.VM, line = c.apply(r.Next(res).Request); line == "+db" {
-			res.VM.Status.InService = false
+		if line = c.answer(r.Next(res).Request, &res); line == "+db" {
+			res.Batch[0].VM.Status.InService = false
 		}
 	}
 	if res.NowMs < headStartMs || named(c.VMs, "web") == nil {
 		t.Errorf("after %d ms, the cluster has %d VMs", res.NowMs, len(c.VMs))
+	}
+}
+
+func TestRefusalInBatchRemovesLaterReplicas(t *testing.T) {
+	c, web := newFake(t, 1), service("web", "w:1")
+	c.expect(shop(web), Options{}, "+data +web up:web")
+	web.Replicas = new(uint32(4))
+	p, err := NewPlan(shop(web), &c.Cluster, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.VMs = append(c.VMs, &blixardv1.VM{Name: "web-3"})
+	r, res, lines := New(p), Result{}, ""
+	for req := r.Next(res).Request; req != nil; req = r.Next(res).Request {
+		lines += c.answer(req, &res)
+	}
+	if want := "+web-2+web-4-web-4-web-2"; lines != want || r.FailedVM() != "web-3" {
+		t.Errorf("got %s and the failure of %q, want %s", lines, r.FailedVM(), want)
 	}
 }

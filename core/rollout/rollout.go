@@ -43,6 +43,8 @@ type Result struct {
 	VM       *blixardv1.VM
 	TimedOut bool
 	Err      error
+	// Batch has a result for each request of a BatchCreateVMsRequest, which may be of any size.
+	Batch []Result
 }
 
 // Rollout is the state of the execution of a plan.
@@ -51,8 +53,8 @@ type Rollout struct {
 	Failure *Error
 
 	plan      *Plan
-	tasks     []task // the first one is in progress if sent is set
-	sent      bool
+	tasks     []task
+	sent      int // how many of the first tasks are in progress
 	committed bool
 	vms       map[*Change]*progress
 	events    []Event
@@ -81,7 +83,9 @@ func New(p *Plan) *Rollout {
 
 // Next takes the result of the last step, and returns the next one. The first result is empty, and its time is 0.
 func (r *Rollout) Next(res Result) (step Step) {
-	if r.sent {
+	if r.sent > 0 && r.tasks[0].creates() {
+		r.judgeBatch(res)
+	} else if r.sent > 0 {
 		t := r.tasks[0]
 		done, err := r.judge(t, res)
 		if !done && err == nil {
@@ -93,19 +97,50 @@ func (r *Rollout) Next(res Result) (step Step) {
 			r.tasks = append(r.recoverVM(t.Change), r.tasks...)
 		}
 	}
-	for ; len(r.tasks) > 0; r.tasks = r.tasks[1:] {
+	for r.sent = 0; len(r.tasks) > 0; r.tasks = r.tasks[1:] {
 		t := r.tasks[0]
 		if t.verb == commit {
 			r.committed = true
 		} else if t.verb == pause {
 			step.PauseMs = t.group.Update.DelayMs
+		} else if t.creates() {
+			batch := r.nextBatch()
+			step.Request, r.sent = batch, len(batch.Requests)
+			break
 		} else if !r.isNeedless(t) {
-			step.Request = r.request(t)
+			step.Request, r.sent = r.request(t), 1
 			break
 		}
 	}
-	step.Events, r.events, r.sent = r.events, nil, step.Request != nil
+	step.Events, r.events = r.events, nil
 	return step
+}
+
+func (t task) creates() bool { return t.verb == submit && t.Create }
+
+// nextBatch returns the requests of the first tasks that create VMs. No wait lies between them, so none depends on another.
+func (r *Rollout) nextBatch() *blixardv1.BatchCreateVMsRequest {
+	batch := &blixardv1.BatchCreateVMsRequest{}
+	for i := 0; r.tasks[i].creates(); i++ { // commit comes later
+		batch.Requests = append(batch.Requests, r.request(r.tasks[i]).(*blixardv1.CreateVMRequest))
+	}
+	return batch
+}
+
+// judgeBatch records all results before the first failure, because the recovery includes the VMs after it.
+func (r *Rollout) judgeBatch(res Result) {
+	var failed task
+	var failure *Error
+	for i, t := range r.tasks[:r.sent] {
+		one := res.Batch[i]
+		one.NowMs = res.NowMs
+		if _, err := r.judge(t, one); err != nil && failure == nil {
+			failed, failure = t, err
+		}
+	}
+	if r.tasks = r.tasks[r.sent:]; failure != nil {
+		r.fail(failed, failure)
+	}
 }
 
 func (r *Rollout) report(c *Change, format string, args ...any) {

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +32,8 @@ type Observer interface {
 var ErrUnfinished = errors.New("the deploy has not finished")
 
 // Execute runs a rollout until its end, and returns its failure. The session must have held rollout.Lock since before the plan.
-func Execute(ctx context.Context, api client.API, session uint64, r *rollout.Rollout, o Observer) error {
+func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.Rollout, o Observer) error {
+	api := c.API
 	var stepCtx context.Context
 	var res rollout.Result
 	for began := time.Now(); ; res.NowMs = time.Since(began).Milliseconds() {
@@ -51,7 +53,7 @@ func Execute(ctx context.Context, api client.API, session uint64, r *rollout.Rol
 		if !step.Repeated {
 			stepCtx = client.IfSession(o.BeginStep(step.Request, r.Failure != nil), session)
 		}
-		isUnknown := false
+		var unknown error
 		switch req := step.Request.(type) {
 		case *blixardv1.WaitVMRequest:
 			if res = wait(stepCtx, api, req); res.VM.GetStatus() != nil {
@@ -63,26 +65,35 @@ func Execute(ctx context.Context, api client.API, session uint64, r *rollout.Rol
 			log, err := readLog(stepCtx, api, req)
 			o.Output(req.Name, log, err)
 			res = rollout.Result{}
+		case *blixardv1.BatchCreateVMsRequest:
+			res = rollout.Result{}
+			for _, created := range c.CreateVMs(stepCtx, req.Requests) {
+				res.Batch, unknown = append(res.Batch, rollout.Result{VM: created.VM, Err: created.Err}), cmp.Or(unknown, unlessRefusal(created.Err))
+			}
 		default:
 			vm, err := call(stepCtx, api, req)
-			res = rollout.Result{VM: vm, Err: err}
-			detail := client.ErrorDetail(err)
-			isUnknown = err != nil && (detail == nil || connect.CodeOf(err) == connect.CodeUnavailable)
+			res, unknown = rollout.Result{VM: vm, Err: err}, unlessRefusal(err)
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w: %w", ErrUnfinished, context.Cause(ctx))
-		} else if isUnknown {
-			return fmt.Errorf("%w: %w", ErrUnfinished, res.Err)
+		} else if unknown != nil {
+			return fmt.Errorf("%w: %w", ErrUnfinished, unknown)
 		}
 	}
+}
+
+// unlessRefusal returns an error if it leaves the outcome of a change unknown, and otherwise nil.
+func unlessRefusal(err error) error {
+	if client.ErrorDetail(err) == nil || connect.CodeOf(err) == connect.CodeUnavailable {
+		return err
+	}
+	return nil
 }
 
 func call(ctx context.Context, api client.API, req proto.Message) (_ *blixardv1.VM, err error) {
 	switch req := req.(type) {
 	case *blixardv1.GetVMRequest:
 		return api.VM.GetVM(ctx, req)
-	case *blixardv1.CreateVMRequest:
-		return api.VM.CreateVM(ctx, req)
 	case *blixardv1.UpdateVMRequest:
 		return api.VM.UpdateVM(ctx, req)
 	case *blixardv1.RestartVMRequest:

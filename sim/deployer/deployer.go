@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -200,24 +202,39 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 			res.Err = errors.New("timed out")
 		}
 		d.next(res)
+	case *blixardv1.BatchCreateVMsRequest:
+		d.createAll(view, req.Requests, nil)
 	default:
-		op, delay := operationOf(req), int64(0)
-		op.Command.IfSession = d.session
-		if d.changes++; d.changes == d.KillAt {
-			d.end("DeployKilled")
-			return
-		} else if d.changes == d.StallAt {
-			delay = stall
-		}
-		d.checkRequest(view, op.Command)
-		w.RunLater(delay, func() {
-			d.send(op, func(op *client.Operation) {
-				res := rollout.Result{Err: asError(op.Error)}
-				if op.VM != nil {
-					res.VM = resource.VM(op.VM, noName)
-				}
-				d.next(res)
-			})
-		})
+		d.change(view, req, d.next)
 	}
+}
+
+// createAll sends the requests of a batch one by one, because each is a command of its own.
+func (d *Deploy) createAll(view *cluster.State, requests []*blixardv1.CreateVMRequest, results []rollout.Result) {
+	if len(requests) == 0 {
+		d.next(rollout.Result{Batch: results})
+		return
+	}
+	d.change(view, requests[0], func(res rollout.Result) { d.createAll(view, requests[1:], append(results, res)) })
+}
+
+func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollout.Result)) {
+	op, delay := operationOf(req), int64(0)
+	op.Command.IfSession = d.session
+	if d.changes++; d.changes == d.KillAt {
+		d.end("DeployKilled")
+		return
+	} else if d.changes == d.StallAt {
+		delay = stall
+	}
+	d.checkRequest(view, op.Command)
+	d.user.w.RunLater(delay, func() {
+		d.send(op, func(op *client.Operation) {
+			res := rollout.Result{Err: asError(op.Error)}
+			if op.VM != nil {
+				res.VM = resource.VM(op.VM, noName)
+			}
+			then(res)
+		})
+	})
 }

@@ -45,7 +45,7 @@ func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout
 	for _, c := range plan.Changes() {
 		p.width = max(p.width, len(c.Name))
 	}
-	err := deploy.Execute(ctx, s.API, lock, r, p)
+	err := deploy.Execute(ctx, s.Client, lock, r, p)
 	if p.line.Clear(); err == nil {
 		return nil
 	}

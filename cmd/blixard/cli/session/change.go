@@ -43,6 +43,11 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 			return err
 		})
 	})
+	return s.finishChanges(names, accepted, requestErr)
+}
+
+// finishChanges waits for the accepted changes if --wait is set, and prints the results. requestErr is that of ChangeEach.
+func (s *Session) finishChanges(names []string, accepted []*Change, requestErr error) error {
 	if s.Flags.Wait {
 		var waits []*poller
 		for _, c := range accepted {
@@ -119,16 +124,31 @@ func (s *Session) RunChange(do func(requestID string) error) error {
 // ChangeEach is like ForEachName for mutations, but rejects --request-id with several names, and
 // fails the remaining names after the time limit.
 func (s *Session) ChangeEach(names []string, do func(name string) error) error {
-	if len(names) > 1 && s.Flags.RequestID != "" {
-		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
+	if err := s.checkRequestID(names); err != nil {
+		return err
 	}
 	return s.ForEachName(names, func(name string) error {
-		if name != names[0] && errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
-			return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
-				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit), Next: "increase --timeout, or use fewer names"}
+		if err := s.checkTimeLeft(name); err != nil && name != names[0] {
+			return err
 		}
 		return do(name)
 	})
+}
+
+func (s *Session) checkRequestID(names []string) error {
+	if len(names) > 1 && s.Flags.RequestID != "" {
+		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
+	}
+	return nil
+}
+
+// checkTimeLeft returns the error for a name that has not been changed, if the time limit has been reached.
+func (s *Session) checkTimeLeft(name string) error {
+	if !errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
+		return nil
+	}
+	return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
+		Why: fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit), Next: "increase --timeout, or use fewer names"}
 }
 
 // ForEachName calls do for each name, prints the failures, and returns one error. The exit code is 7

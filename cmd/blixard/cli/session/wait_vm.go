@@ -47,6 +47,46 @@ func (s *Session) ChangeVMs(what string, names []string, prepare func(name strin
 	})
 }
 
+// CreateAll is ChangeVMs for several new VMs, which are sent in batches after all have been prepared.
+// explain may add details to the error of a request.
+func (s *Session) CreateAll(
+	names []string, prepare func(name string) (*blixardv1.CreateVMRequest, error), explain func(name string, err error) error, goal VMGoal,
+) error {
+	if err := s.checkRequestID(names); err != nil {
+		return err
+	}
+	var requests []*blixardv1.CreateVMRequest
+	results := map[string]client.Created{}
+	for _, name := range names {
+		if err := cmp.Or(s.parent.Err(), s.checkTimeLeft(name)); err != nil {
+			results[name] = client.Created{Err: err}
+		} else if request, err := prepare(name); err != nil {
+			results[name] = client.Created{Err: err}
+		} else {
+			requests = append(requests, request)
+		}
+	}
+	for i, r := range s.CreateVMs(s.ctx, requests) {
+		name := requests[i].Name
+		if r.RequestID == "" {
+			r.Err = cmp.Or(s.checkTimeLeft(name), r.Err)
+		} else if r.Err != nil {
+			r.Err = &failure.RequestError{ID: r.RequestID, Err: explain(name, r.Err)}
+		}
+		results[name] = r
+	}
+	var accepted []*Change
+	err := s.ForEachName(names, func(name string) error {
+		r := results[name]
+		if r.Err == nil {
+			c := s.NewVMChange("create", r.VM, true, goal(r.VM)...)
+			c.name, c.requestID, accepted = name, r.RequestID, append(accepted, c)
+		}
+		return r.Err
+	})
+	return s.finishChanges(names, accepted, err)
+}
+
 // NewVMChange returns a change for ChangeAll that waits for some conditions. vm is the answer to the request.
 func (s *Session) NewVMChange(what string, vm *blixardv1.VM, several bool, conditions ...blixardv1.VMCondition) *Change {
 	w := s.VMWait(what, vm, conditions...)

@@ -46,9 +46,17 @@ func (c *createCmd) Run(s *session.Session) error {
 	if c.ValidateOnly {
 		return validateVMs(s, "created", names, prepare, create)
 	}
-	return s.ChangeVMs("create", names, prepare, create, func(vm *blixardv1.VM) []blixardv1.VMCondition {
-		return untilCopied(s, vm, session.VMStarted)
-	})
+	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition { return untilCopied(s, vm, session.VMStarted) }
+	if len(names) == 1 {
+		return s.ChangeVMs("create", names, prepare, create, goal)
+	}
+	request := func(name string) (*blixardv1.CreateVMRequest, error) {
+		if err := prepare(name); err != nil {
+			return nil, err
+		}
+		return createRequest("", byName[name]), byName[name].Validate()
+	}
+	return s.CreateAll(names, request, func(name string, err error) error { return byName[name].LocateRefusal(err) }, goal)
 }
 
 // untilCopied appends the wait for new copies of a VM's data to some conditions.

@@ -56,7 +56,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	handlePublic(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
 	handlePublic(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
 	handlePublic(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
-	handlePublic(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes), opts))
+	handlePublic(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
 	handlePublic(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
 	handlePublic(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
 	handlePublic(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
+
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
@@ -18,14 +20,18 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-type nodeService struct{ editor }
+type nodeService struct {
+	editor
+	hosts *hostapi.Client
+}
 
 // NewNodeService returns NodeService of the public API.
-func NewNodeService(store backend.Store, changes *gate.Submitter) blixardv1connect.NodeServiceHandler {
-	return nodeService{editor{store, changes}}
+func NewNodeService(store backend.Store, changes *gate.Submitter, hosts *hostapi.Client) blixardv1connect.NodeServiceHandler {
+	return nodeService{editor{store, changes}, hosts}
 }
 
 func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest) (*blixardv1.Node, error) {
@@ -165,4 +171,12 @@ func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.Updat
 		}
 	}
 	return nil
+}
+
+func (s nodeService) ProfileNode(ctx context.Context, req *blixardv1.ProfileNodeRequest, stream *connect.ServerStream[blixardv1.ProfileNodeResponse]) error {
+	_, n, err := backend.Find(ctx, s.store, req.Name, true, (*cluster.State).NodeByName, text.NodeNotFound) // also without a quorum
+	if err != nil {
+		return err
+	}
+	return s.hosts.Profile(ctx, n, req, func(data []byte) error { return stream.Send(&blixardv1.ProfileNodeResponse{Data: data}) })
 }

@@ -50,7 +50,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 	permit.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
 	permit.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
-		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "UpdateSettings", "SetPins", "SetKernel",
+		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},

@@ -69,6 +69,7 @@ type rootCmd struct {
 	Doctor   cluster.DoctorCmd   `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
 	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
+	Debug    cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`
 
 	Login    cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
 	Contexts cluster.ContextCmd `cmd:"" name:"context" group:"Access:" help:"Choose between the clusters that you have logged in to."`

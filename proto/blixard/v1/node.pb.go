@@ -2407,6 +2407,113 @@ func (x *ConfirmNodeOffRequest) GetUnreachableSince() *timestamppb.Timestamp {
 	return nil
 }
 
+type ProfileNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// One of cpu, mutex, block, heap, allocs and goroutine.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// How long to record cpu, mutex or block, at most 10 min (default 30 s). The other kinds take no duration.
+	Duration      *durationpb.Duration `protobuf:"bytes,3,opt,name=duration,proto3" json:"duration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProfileNodeRequest) Reset() {
+	*x = ProfileNodeRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProfileNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProfileNodeRequest) ProtoMessage() {}
+
+func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProfileNodeRequest.ProtoReflect.Descriptor instead.
+func (*ProfileNodeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *ProfileNodeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ProfileNodeRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ProfileNodeRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+type ProfileNodeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next part of the file. A message without data is a heartbeat.
+	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProfileNodeResponse) Reset() {
+	*x = ProfileNodeResponse{}
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProfileNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProfileNodeResponse) ProtoMessage() {}
+
+func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProfileNodeResponse.ProtoReflect.Descriptor instead.
+func (*ProfileNodeResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ProfileNodeResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 var File_blixard_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_node_proto_rawDesc = "" +
@@ -2611,7 +2718,13 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12G\n" +
-	"\x11unreachable_since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x10unreachableSince*\xb6\x01\n" +
+	"\x11unreachable_since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x10unreachableSince\"s\n" +
+	"\x12ProfileNodeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x125\n" +
+	"\bduration\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bduration\")\n" +
+	"\x13ProfileNodeResponse\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data*\xb6\x01\n" +
 	"\tNodePhase\x12\x1a\n" +
 	"\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12NODE_PHASE_JOINING\x10\x01\x12\x14\n" +
@@ -2640,7 +2753,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x12LOSS_OUTCOME_WAITS\x10\x03\x12\x18\n" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
-	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xd3\x06\n" +
+	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xa5\a\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -2656,7 +2769,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x0eConfirmNodeOff\x12!.blixard.v1.ConfirmNodeOffRequest\x1a\x10.blixard.v1.Node\x12?\n" +
 	"\vPromoteNode\x12\x1e.blixard.v1.PromoteNodeRequest\x1a\x10.blixard.v1.Node\x12=\n" +
 	"\n" +
-	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.NodeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.Node\x12P\n" +
+	"\vProfileNode\x12\x1e.blixard.v1.ProfileNodeRequest\x1a\x1f.blixard.v1.ProfileNodeResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_node_proto_rawDescOnce sync.Once
@@ -2671,7 +2785,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
@@ -2704,20 +2818,22 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*LossVM)(nil),                // 28: blixard.v1.LossVM
 	(*LossAddress)(nil),           // 29: blixard.v1.LossAddress
 	(*ConfirmNodeOffRequest)(nil), // 30: blixard.v1.ConfirmNodeOffRequest
-	nil,                           // 31: blixard.v1.Node.LabelsEntry
-	nil,                           // 32: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 33: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 34: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 35: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 37: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 38: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
+	(*ProfileNodeRequest)(nil),    // 31: blixard.v1.ProfileNodeRequest
+	(*ProfileNodeResponse)(nil),   // 32: blixard.v1.ProfileNodeResponse
+	nil,                           // 33: blixard.v1.Node.LabelsEntry
+	nil,                           // 34: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 35: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 36: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 37: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 39: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 40: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	31, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	32, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	36, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	33, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	34, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	38, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
@@ -2725,56 +2841,59 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	11, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
 	11, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
 	12, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	37, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	36, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	39, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	38, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	8,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	36, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	38, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
 	10, // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
 	9,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
 	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	38, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	33, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	40, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	35, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
 	4,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	34, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	35, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	36, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	37, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
 	10, // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
 	9,  // 24: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
 	27, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
 	28, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
 	29, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
 	3,  // 28: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	39, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	36, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	13, // 31: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	14, // 32: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	16, // 33: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	17, // 34: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	18, // 35: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	19, // 36: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	20, // 37: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	23, // 38: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	25, // 39: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	30, // 40: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	21, // 41: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	22, // 42: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	4,  // 43: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	15, // 44: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 45: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 46: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 47: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 48: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	4,  // 49: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	24, // 50: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	26, // 51: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 52: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 53: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 54: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	43, // [43:55] is the sub-list for method output_type
-	31, // [31:43] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	41, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	38, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	41, // 31: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	13, // 32: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	14, // 33: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	16, // 34: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	17, // 35: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	18, // 36: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	19, // 37: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	20, // 38: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
+	23, // 39: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	25, // 40: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	30, // 41: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	21, // 42: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	22, // 43: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	31, // 44: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	4,  // 45: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	15, // 46: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 47: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 48: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 49: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 50: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	4,  // 51: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
+	24, // 52: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	26, // 53: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 54: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 55: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 56: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	32, // 57: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	45, // [45:58] is the sub-list for method output_type
+	32, // [32:45] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -2790,7 +2909,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   32,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

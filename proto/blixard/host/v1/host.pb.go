@@ -1501,11 +1501,55 @@ func (x *MergeKeyringsResponse) GetSecrets() []string {
 	return nil
 }
 
+type ReadProfileRequest struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Request       *v11.ProfileNodeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadProfileRequest) Reset() {
+	*x = ReadProfileRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadProfileRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadProfileRequest) ProtoMessage() {}
+
+func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
+func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
 var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xb0\x01\n" +
@@ -1588,8 +1632,9 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
 	"\asecrets\x18\x02 \x03(\tR\asecrets\"1\n" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
-	"\asecrets\x18\x01 \x03(\tR\asecrets2\xcb\n" +
-	"\n" +
+	"\asecrets\x18\x01 \x03(\tR\asecrets\"N\n" +
+	"\x12ReadProfileRequest\x128\n" +
+	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\x99\v\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
@@ -1606,7 +1651,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12X\n" +
 	"\vGetVMSecret\x12#.blixard.host.v1.GetVMSecretRequest\x1a$.blixard.host.v1.GetVMSecretResponse\x12^\n" +
-	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponseB9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
+	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponse\x12L\n" +
+	"\vReadProfile\x12#.blixard.host.v1.ReadProfileRequest\x1a\x16.blixard.host.v1.Chunk0\x01B9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
 
 var (
 	file_blixard_host_v1_host_proto_rawDescOnce sync.Once
@@ -1620,7 +1666,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                     // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),            // 1: blixard.host.v1.ReadLogRequest
@@ -1650,63 +1696,68 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*GetVMSecretResponse)(nil),       // 25: blixard.host.v1.GetVMSecretResponse
 	(*MergeKeyringsRequest)(nil),      // 26: blixard.host.v1.MergeKeyringsRequest
 	(*MergeKeyringsResponse)(nil),     // 27: blixard.host.v1.MergeKeyringsResponse
-	(*v1.VolumeData)(nil),             // 28: blixard.log.v1.VolumeData
-	(*v11.DiskMoment)(nil),            // 29: blixard.v1.DiskMoment
-	(*v1.SnapshotImage)(nil),          // 30: blixard.log.v1.SnapshotImage
-	(*v1.LeftDisk)(nil),               // 31: blixard.log.v1.LeftDisk
-	(*v1.Artifact)(nil),               // 32: blixard.log.v1.Artifact
-	(*v1.Flake)(nil),                  // 33: blixard.log.v1.Flake
-	(*v11.VMSelection)(nil),           // 34: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil), // 35: blixard.v1.EvaluateFlakeResponse
+	(*ReadProfileRequest)(nil),        // 28: blixard.host.v1.ReadProfileRequest
+	(*v1.VolumeData)(nil),             // 29: blixard.log.v1.VolumeData
+	(*v11.DiskMoment)(nil),            // 30: blixard.v1.DiskMoment
+	(*v1.SnapshotImage)(nil),          // 31: blixard.log.v1.SnapshotImage
+	(*v1.LeftDisk)(nil),               // 32: blixard.log.v1.LeftDisk
+	(*v1.Artifact)(nil),               // 33: blixard.log.v1.Artifact
+	(*v1.Flake)(nil),                  // 34: blixard.log.v1.Flake
+	(*v11.VMSelection)(nil),           // 35: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil), // 36: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),    // 37: blixard.v1.ProfileNodeRequest
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	28, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	29, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
-	28, // 3: blixard.host.v1.CaptureDisksResponse.data:type_name -> blixard.log.v1.VolumeData
+	29, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	30, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
+	29, // 3: blixard.host.v1.CaptureDisksResponse.data:type_name -> blixard.log.v1.VolumeData
 	2,  // 4: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	28, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	30, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
-	31, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
-	32, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
-	33, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
-	34, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	35, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	1,  // 12: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	3,  // 13: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	5,  // 14: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	7,  // 15: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	9,  // 16: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
-	11, // 17: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
-	13, // 18: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
-	15, // 19: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
-	16, // 20: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	17, // 21: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	19, // 22: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	20, // 23: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	22, // 24: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	24, // 25: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	26, // 26: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	0,  // 27: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 28: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	6,  // 29: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	8,  // 30: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	10, // 31: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
-	12, // 32: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
-	14, // 33: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
-	0,  // 34: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
-	0,  // 35: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	18, // 36: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 37: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	21, // 38: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	23, // 39: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	25, // 40: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	27, // 41: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	27, // [27:42] is the sub-list for method output_type
-	12, // [12:27] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	29, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	31, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
+	32, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
+	33, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
+	34, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
+	35, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	36, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	37, // 12: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	1,  // 13: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	3,  // 14: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	5,  // 15: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	7,  // 16: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	9,  // 17: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
+	11, // 18: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
+	13, // 19: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
+	15, // 20: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
+	16, // 21: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	17, // 22: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	19, // 23: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	20, // 24: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	22, // 25: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	24, // 26: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	26, // 27: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	28, // 28: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	0,  // 29: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 30: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	6,  // 31: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	8,  // 32: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	10, // 33: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
+	12, // 34: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
+	14, // 35: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
+	0,  // 36: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
+	0,  // 37: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	18, // 38: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 39: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	21, // 40: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	23, // 41: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	25, // 42: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	27, // 43: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	0,  // 44: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	29, // [29:45] is the sub-list for method output_type
+	13, // [13:29] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -1733,7 +1784,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -61,6 +61,8 @@ const (
 	NodeServicePromoteNodeProcedure = "/blixard.v1.NodeService/PromoteNode"
 	// NodeServiceDemoteNodeProcedure is the fully-qualified name of the NodeService's DemoteNode RPC.
 	NodeServiceDemoteNodeProcedure = "/blixard.v1.NodeService/DemoteNode"
+	// NodeServiceProfileNodeProcedure is the fully-qualified name of the NodeService's ProfileNode RPC.
+	NodeServiceProfileNodeProcedure = "/blixard.v1.NodeService/ProfileNode"
 )
 
 // NodeServiceClient is a client for the blixard.v1.NodeService service.
@@ -92,6 +94,9 @@ type NodeServiceClient interface {
 	// DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
 	// voters would have no quorum.
 	DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error)
+	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
+	// FAILED_PRECONDITION: the node is recording another profile.
+	ProfileNode(context.Context, *v1.ProfileNodeRequest) (*connect.ServerStreamForClient[v1.ProfileNodeResponse], error)
 }
 
 // NewNodeServiceClient constructs a client for the blixard.v1.NodeService service. By default, it
@@ -181,6 +186,12 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("DemoteNode")),
 			connect.WithClientOptions(opts...),
 		),
+		profileNode: connect.NewClient[v1.ProfileNodeRequest, v1.ProfileNodeResponse](
+			httpClient,
+			baseURL+NodeServiceProfileNodeProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -198,6 +209,7 @@ type nodeServiceClient struct {
 	confirmNodeOff *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
 	promoteNode    *connect.Client[v1.PromoteNodeRequest, v1.Node]
 	demoteNode     *connect.Client[v1.DemoteNodeRequest, v1.Node]
+	profileNode    *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
 }
 
 // GetNode calls blixard.v1.NodeService.GetNode.
@@ -308,6 +320,11 @@ func (c *nodeServiceClient) DemoteNode(ctx context.Context, req *v1.DemoteNodeRe
 	return nil, err
 }
 
+// ProfileNode calls blixard.v1.NodeService.ProfileNode.
+func (c *nodeServiceClient) ProfileNode(ctx context.Context, req *v1.ProfileNodeRequest) (*connect.ServerStreamForClient[v1.ProfileNodeResponse], error) {
+	return c.profileNode.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // NodeServiceHandler is an implementation of the blixard.v1.NodeService service.
 type NodeServiceHandler interface {
 	GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error)
@@ -337,6 +354,9 @@ type NodeServiceHandler interface {
 	// DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
 	// voters would have no quorum.
 	DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error)
+	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
+	// FAILED_PRECONDITION: the node is recording another profile.
+	ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error
 }
 
 // NewNodeServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -422,6 +442,12 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("DemoteNode")),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceProfileNodeHandler := connect.NewServerStreamHandlerSimple(
+		NodeServiceProfileNodeProcedure,
+		svc.ProfileNode,
+		connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.NodeService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case NodeServiceGetNodeProcedure:
@@ -448,6 +474,8 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServicePromoteNodeHandler.ServeHTTP(w, r)
 		case NodeServiceDemoteNodeProcedure:
 			nodeServiceDemoteNodeHandler.ServeHTTP(w, r)
+		case NodeServiceProfileNodeProcedure:
+			nodeServiceProfileNodeHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -503,4 +531,8 @@ func (UnimplementedNodeServiceHandler) PromoteNode(context.Context, *v1.PromoteN
 
 func (UnimplementedNodeServiceHandler) DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.DemoteNode is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ProfileNode is not implemented"))
 }

@@ -72,6 +72,8 @@ const (
 	// HostServiceMergeKeyringsProcedure is the fully-qualified name of the HostService's MergeKeyrings
 	// RPC.
 	HostServiceMergeKeyringsProcedure = "/blixard.host.v1.HostService/MergeKeyrings"
+	// HostServiceReadProfileProcedure is the fully-qualified name of the HostService's ReadProfile RPC.
+	HostServiceReadProfileProcedure = "/blixard.host.v1.HostService/ReadProfile"
 )
 
 // HostServiceClient is a client for the blixard.host.v1.HostService service.
@@ -111,6 +113,8 @@ type HostServiceClient interface {
 	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
+	// ReadProfile streams a profile of the daemon.
+	ReadProfile(context.Context, *v1.ReadProfileRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 }
 
 // NewHostServiceClient constructs a client for the blixard.host.v1.HostService service. By default,
@@ -215,6 +219,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("MergeKeyrings")),
 			connect.WithClientOptions(opts...),
 		),
+		readProfile: connect.NewClient[v1.ReadProfileRequest, v1.Chunk](
+			httpClient,
+			baseURL+HostServiceReadProfileProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ReadProfile")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -235,6 +245,7 @@ type hostServiceClient struct {
 	getHostKey     *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
 	getVMSecret    *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
 	mergeKeyrings  *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
+	readProfile    *connect.Client[v1.ReadProfileRequest, v1.Chunk]
 }
 
 // ReadLog calls blixard.host.v1.HostService.ReadLog.
@@ -336,6 +347,11 @@ func (c *hostServiceClient) MergeKeyrings(ctx context.Context, req *v1.MergeKeyr
 	return nil, err
 }
 
+// ReadProfile calls blixard.host.v1.HostService.ReadProfile.
+func (c *hostServiceClient) ReadProfile(ctx context.Context, req *v1.ReadProfileRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
+	return c.readProfile.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // HostServiceHandler is an implementation of the blixard.host.v1.HostService service.
 type HostServiceHandler interface {
 	// ReadLog streams the console log or the build log of a VM. The object is the VM's uid.
@@ -373,6 +389,8 @@ type HostServiceHandler interface {
 	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
+	// ReadProfile streams a profile of the daemon.
+	ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error
 }
 
 // NewHostServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -473,6 +491,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("MergeKeyrings")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceReadProfileHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceReadProfileProcedure,
+		svc.ReadProfile,
+		connect.WithSchema(hostServiceMethods.ByName("ReadProfile")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.host.v1.HostService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case HostServiceReadLogProcedure:
@@ -505,6 +529,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceGetVMSecretHandler.ServeHTTP(w, r)
 		case HostServiceMergeKeyringsProcedure:
 			hostServiceMergeKeyringsHandler.ServeHTTP(w, r)
+		case HostServiceReadProfileProcedure:
+			hostServiceReadProfileHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -572,4 +598,8 @@ func (UnimplementedHostServiceHandler) GetVMSecret(context.Context, *v1.GetVMSec
 
 func (UnimplementedHostServiceHandler) MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.MergeKeyrings is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadProfile is not implemented"))
 }

@@ -1,0 +1,70 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// DebugCmd is 'blixard debug'.
+type DebugCmd struct {
+	Profile profileCmd `cmd:"" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
+}
+
+type profileCmd struct {
+	Node     string         `arg:"" help:"Name of the node." predictor:"node"`
+	Kind     string         `arg:"" optional:"" default:"cpu" help:"Kind of profile: cpu, mutex, block, heap, allocs or goroutine (default cpu)."`
+	Duration *time.Duration `placeholder:"30s" help:"With cpu, mutex or block: how long to record (default 30s)."`
+	File     string         `short:"f" placeholder:"FILE" help:"File to write or replace, or - for standard output (default NODE-KIND.pprof)." predictor:"file"`
+}
+
+func (c *profileCmd) Run(s *session.Session) error {
+	if c.File == "-" {
+		return c.download(s, s.Out)
+	}
+	path := cmp.Or(c.File, c.Node+"-"+c.Kind+".pprof")
+	f, err := backupfile.Create(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := c.download(s, f); err != nil {
+		return err
+	}
+	if err := f.Commit(); err != nil {
+		return err
+	}
+	fmt.Fprintf(s.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, path)
+	return nil
+}
+
+func (c *profileCmd) download(s *session.Session, to io.Writer) error {
+	req := &blixardv1.ProfileNodeRequest{Name: c.Node, Kind: c.Kind}
+	if c.Duration != nil {
+		req.Duration = durationpb.New(*c.Duration)
+		s.ExtendTimeout(*c.Duration + time.Minute)
+	}
+	stream, err := s.API.Node.ProfileNode(s.Context(), req)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	progress, began := s.NewProgress(), time.Now()
+	defer progress.Clear()
+	for stream.Receive() {
+		if data := stream.Msg().Data; len(data) == 0 {
+			progress.Set("recording the %s profile of %s (%ds)", c.Kind, c.Node, int(time.Since(began).Seconds()))
+		} else if _, err := to.Write(data); err != nil {
+			return &failure.Failure{Code: failure.ExitError, What: "cannot write the profile", Why: err.Error(), Next: "free some space, or use another file"}
+		}
+	}
+	return stream.Err()
+}

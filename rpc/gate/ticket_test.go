@@ -72,10 +72,10 @@ func newTicketFixture(t *testing.T, nix bool) *ticketFixture {
 func (b *ticketFixture) must(cmd *logv1.Command) *logv1.VM {
 	b.t.Helper()
 	r, err := b.leader.Do(b.t.Context(), cmd)
-	if err != nil || r.GetError() != nil {
+	if err != nil || r[0].GetError() != nil {
 		b.t.Fatal(r, err)
 	}
-	return r.GetVm()
+	return r[0].GetVm()
 }
 
 func (b *ticketFixture) addImage(content string) *logv1.Artifact {

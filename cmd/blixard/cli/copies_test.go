@@ -151,8 +151,8 @@ func (c *copyCluster) addImage(volumes ...string) {
 		{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Agent: ref.Digest, Kernel: file, Initrd: file}}}},
 		{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: ref.Digest, Container: image}}},
 	} {
-		if resp, _ := c.nodes[0].Do(c.t.Context(), cmd); resp.GetError() != nil {
-			c.t.Fatal(resp.Error)
+		if resp, _ := c.nodes[0].Do(c.t.Context(), cmd); resp[0].GetError() != nil {
+			c.t.Fatal(resp[0].Error)
 		}
 	}
 }

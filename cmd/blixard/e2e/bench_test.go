@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,30 +12,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
-
-// BenchmarkCluster measures committed creates and linearizable reads on three local daemons, with
-// fsync on. Each of 1, 64 or 256 clients has its own connection to one server. The VMs fit on no
-// host, so only the control plane works. Clients share the machine with the servers.
-func BenchmarkCluster(b *testing.B) {
-	c := startCluster(b, 3)
-	warmUp(b, c)
-	for _, clients := range []int{1, 64, 256} {
-		b.Run(fmt.Sprintf("create/clients=%d", clients), func(b *testing.B) {
-			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, name string) error {
-				_, err := r.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: oversizedSpec()})
-				return err
-			})
-		})
-	}
-	for _, clients := range []int{1, 64, 256} {
-		b.Run(fmt.Sprintf("get/clients=%d", clients), func(b *testing.B) {
-			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, _ string) error {
-				_, err := r.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "warm"})
-				return err
-			})
-		})
-	}
-}
 
 // BenchmarkCreateToExec measures the time from CreateVM to the start of the VM's program, on three
 // nodes.
@@ -110,38 +84,6 @@ func warmUp(b *testing.B, c *Cluster) {
 	if _, err := c.Client().API.VM.CreateVM(testContext(b), &blixardv1.CreateVMRequest{Name: "warm", Spec: oversizedSpec()}); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 		b.Fatal(err)
 	}
-}
-
-// runLoad makes b.N calls from concurrent clients, and reports throughput and latency.
-func runLoad(b *testing.B, c *Cluster, clients int, call func(context.Context, *client.Client, string) error) {
-	var next atomic.Int64
-	took := make([][]time.Duration, clients)
-	run := time.Now().UnixNano()
-	var group sync.WaitGroup
-	b.ResetTimer()
-	for i := range clients {
-		r := client.Dial([]string{c.nodes[i%len(c.nodes)].Address}, c.tls)
-		defer r.Close()
-		group.Add(1)
-		go func() {
-			defer group.Done()
-			for {
-				n := next.Add(1)
-				if n > int64(b.N) {
-					return
-				}
-				start := time.Now()
-				if err := call(testContext(b), r, fmt.Sprintf("b%d-%d", run, n)); err != nil {
-					b.Error(err)
-					return
-				}
-				took[i] = append(took[i], time.Since(start))
-			}
-		}()
-	}
-	group.Wait()
-	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
-	reportQuantiles(b, slices.Concat(took...))
 }
 
 func reportQuantiles(b *testing.B, took []time.Duration) {

@@ -124,6 +124,20 @@ func newConn(c *client.Client, spec *blixardv1.VMSpec, placed bool) conn {
 		read: func(ctx context.Context, name string) error {
 			return check(c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name}))
 		},
+		createAll: func(ctx context.Context, names []string) error {
+			batch := &blixardv1.BatchCreateVMsRequest{}
+			for _, name := range names {
+				batch.Requests = append(batch.Requests, &blixardv1.CreateVMRequest{Name: name, Spec: spec})
+			}
+			resp, err := c.API.VM.BatchCreateVMs(ctx, batch)
+			for _, r := range resp.GetResults() {
+				if r.Error != nil {
+					return errors.New(r.Error.Message)
+				}
+				err = check(r.Vm, err)
+			}
+			return err
+		},
 		close: c.Close,
 	}
 }

@@ -22,6 +22,8 @@ type Receive struct {
 	// encoded.
 	Raft   *raftpb.Message
 	Sender Sender
+	// snapshot is set by LoadSnapshot. Encode leaves it out, because the envelope has its data.
+	snapshot *loadedSnapshot
 }
 
 // PeerLost is a hint that a peer closed its connections, so its process has exited or is restarting.

@@ -228,7 +228,7 @@ func (n *Node) handleMessage(in Receive) {
 	if in.Raft != nil {
 		if n.server != nil {
 			n.server.senderKeys[e.From] = in.Sender.Key
-			n.server.stepRaft(e, in.Raft)
+			n.server.stepRaft(in)
 		}
 		return
 	}

@@ -21,6 +21,7 @@ type server struct {
 	writer         writer
 	ready          *raft.Ready // waits for the batch in flight
 	pendingState   *cluster.State
+	received       []*loadedSnapshot // since the last Ready
 	frozen         *frozen
 	cachedView     *cluster.State // last result of frozenView
 	cachedServers  []*logv1.Node  // result of serverList at serversVersion
@@ -118,7 +119,8 @@ func (s *server) tick() {
 }
 
 // stepRaft passes a peer's message to Raft.
-func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
+func (s *server) stepRaft(in Receive) {
+	e, m := in.Envelope, in.Raft
 	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) || !s.isForThisDisk(e, m) {
 		return
 	}
@@ -126,7 +128,7 @@ func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
 		s.peerAddresses[e.From] = e.Address
 	}
 	if m.GetType() == raftpb.MsgSnap && m.Snapshot != nil {
-		m.Snapshot.Data = e.Snapshot
+		m.Snapshot.Data = s.keepSnapshot(in)
 	}
 	if m.GetType() == raftpb.MsgApp && len(m.Entries) == 0 && m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit() {
 		s.needlessAck = m.GetIndex()
@@ -217,6 +219,7 @@ func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 			return nil, err
 		}
 	}
+	s.received = nil
 	s.noteStarts(rd.Entries)
 	last, _ := s.log.LastIndex()
 	ops = s.writer.appendEntries(ops, rd.Entries, last)
@@ -293,40 +296,6 @@ func (s *server) handleWrote(seq uint64) error {
 		return s.finishReady(rd)
 	}
 	return nil
-}
-
-// prepareInstall decodes a Raft snapshot, and returns the operations that replace the log and state
-// on disk with it.
-func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
-	var records logv1.Snapshot
-	if err := logv1.Decode(snap.GetData(), &records); err != nil {
-		return nil, fmt.Errorf("core: decode a snapshot: %w", err)
-	}
-	state, err := cluster.Load(func(yield func(k, v []byte) bool) {
-		for _, r := range records.Records {
-			if !yield(r.Key, r.Value) {
-				return
-			}
-		}
-	})
-	if err != nil {
-		return nil, fmt.Errorf("core: load a snapshot: %w", err)
-	}
-	if state.Revision() != snap.GetMetadata().GetIndex() {
-		return nil, fmt.Errorf("core: the snapshot of entry %d contains the state of entry %d", snap.GetMetadata().GetIndex(), state.Revision())
-	}
-	if err := s.checkLevel(state); err != nil {
-		return nil, err
-	}
-	s.pendingState, s.starts.logged = state, nil
-	s.writer.dirty = nil
-	s.writer.flushedIndex = state.Revision()
-	ops := []Op{
-		{Table: Log, Key: indexKey(0), Range: true},
-		{Table: State, Key: []byte{0}, Range: true},
-		putMessage(Meta, keyStart, startMeta(state)),
-	}
-	return append(ops, stateOps(state)...), nil
 }
 
 // finishReady sends the messages of rd and applies its committed entries. The writes of rd must be

@@ -127,6 +127,39 @@ func TestSnapshotReplacesLogAndStateOnceDurable(t *testing.T) {
 	}
 }
 
+func TestSnapshotOfAServerIsLoadedBeforeTheStep(t *testing.T) {
+	r := newRig(t).follow()
+	for _, c := range []struct {
+		sender Sender
+		loaded bool
+	}{
+		{Sender{Key: r.peer.Key}, true},
+		{Sender{Key: "new", Endorsements: []Endorsement{{Signer: r.third.Key}}}, true},
+		{Sender{Key: "new", Endorsements: []Endorsement{{Signer: r.host.Key}}}, false},
+		{Sender{Key: r.host.Key}, false},
+	} {
+		in := r.snapshotAt(300)
+		in.Sender = c.sender
+		in.LoadSnapshot(r.node.Status)
+		r.expect(in.snapshot != nil, c.loaded)
+	}
+	in := r.snapshotAt(300)
+	in.LoadSnapshot(r.node.Status)
+	in.Envelope.Snapshot = []byte{0xff}
+	r.expect(r.step(in).restart().node.View().Hash(), r.loadState().Hash())
+}
+
+func TestNewestOfSeveralSnapshotsIsInstalled(t *testing.T) {
+	r := newRig(t).follow()
+	r.slowDisk = true
+	for _, index := range []uint64{300, 400, 500, 450} {
+		r.step(r.snapshotAt(index))
+	}
+	r.expect(r.step(r.finishWrite()).node.View().Revision(), 300)
+	r.expect(r.step(r.finishWrite()).node.View().Revision(), 500)
+	r.expectNone(r.node.server.received)
+}
+
 func TestDamagedSnapshotStopsTheServer(t *testing.T) {
 	unknown := newRig(t).loadState().Encode()
 	unknown.Records[0].Key = []byte("unknown")

@@ -126,5 +126,6 @@ func (w *World) receivePacket(m *Machine, p *network.Packet) {
 	if in.Raft == nil {
 		w.LogEvent(m, p.Encoded)
 	}
+	in.LoadSnapshot(m.Daemon.Node.Status)
 	m.Daemon.stepNode(in)
 }

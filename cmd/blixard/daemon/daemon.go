@@ -292,6 +292,10 @@ func (d *daemon) deliverInput(in core.Input) {
 			r.Sender.Endorsements = trustedEndorsements(r.Sender, d.Status().Servers, d.distrusts)
 			in = r
 		}
+		if len(r.Envelope.GetSnapshot()) > 0 {
+			r.LoadSnapshot(d.Status) // on the goroutine of the connection
+			in = r
+		}
 	}
 	if live := d.live.Load(); live != nil {
 		live.inbox.put(in)

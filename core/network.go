@@ -55,10 +55,14 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 // nextNetworkPage returns the page for a host that has a cursor, or nil, and notes where pushes continue.
 func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.NetworkPage {
 	page := cluster.NetworkTable(l.state).Page(has, cmp.Or(l.cfg.PageRows, nettable.PageRows))
-	if v.networkCursor = cmp.Or(page.GetTo(), has); v.networkCursor.GetRows() != v.networkCursor.GetRemovals() {
+	v.continueAt(cmp.Or(page.GetTo(), has))
+	return page
+}
+
+func (v *hostView) continueAt(cursor *logv1.NetworkCursor) {
+	if v.networkCursor = cursor; cursor.GetRows() != cursor.GetRemovals() {
 		v.networkCursor = nil // the host asks for the rest
 	}
-	return page
 }
 
 // assumeCurrentTables lets a new leader push changes before the hosts' first Syncs. A leader that shuts down
@@ -87,13 +91,19 @@ func (l *leader) pushNetworkTable() {
 		return
 	}
 	l.pushedTable, l.nextTablePushAt = revision, max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
+	pages := map[uint64]*logv1.NetworkPage{} // by cursor: most hosts have that of the previous push
 	for _, id := range slices.Sorted(maps.Keys(l.hosts)) {
 		n, v := l.state.Node(id), l.hosts[id]
 		h := n.GetHost()
 		if v.networkCursor == nil || h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Lost {
 			continue
 		}
-		if page := l.nextNetworkPage(v, v.networkCursor); page != nil {
+		rows := v.networkCursor.Rows
+		if pages[rows] == nil {
+			pages[rows] = l.nextNetworkPage(v, v.networkCursor)
+		}
+		if page := pages[rows]; page != nil {
+			v.continueAt(page.To)
 			l.sendGrant(id, l.addressOf(id), &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Network: page})
 			l.nextTablePushAt += tablePushCost
 		}

@@ -29,3 +29,17 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 	r.node.State().Node(hostID).Host.EpochState = fenced
 	r.expectNone(pushedPages("d"))
 }
+
+func TestHostsWithEqualCursorsShareAPushedPage(t *testing.T) {
+	r := newRig(t)
+	r.meta.NetworkRevision = 100
+	r.third.Host, r.peer.Host = r.host.Host, r.host.Host
+	r.lead().node.server.leading.hosts[thirdID].networkCursor = &logv1.NetworkCursor{Rows: 90, Removals: 90}
+	pages := map[uint64]*logv1.NetworkPage{}
+	cmd := &logv1.Command{RequestId: requestID(1), Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: "a"}}}
+	for _, m := range r.step(Request{Command: cmd}).commit().grantMessages() {
+		pages[m.To] = m.Envelope.GetGrant().Network
+		r.expect(r.node.server.leading.hosts[m.To].networkCursor, pages[m.To].To)
+	}
+	r.expect([]any{pages[peerID] == pages[hostID], pages[hostID].From.Rows, pages[thirdID].From.Rows}, true, 100, 90)
+}

@@ -23,6 +23,7 @@ type Index struct {
 	published sorted.Map[string, publication]           // by portKey
 	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
 	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
+	nodePorts sorted.Map[uint32, int]                   // port -> number of nodes that use it
 	portCount int                                       // of all published ranges
 
 	services sorted.Map[string, serviceAddress] // service, network
@@ -42,8 +43,8 @@ type Owner struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
 	return Index{
-		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(), x.portCount,
-		*x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(),
+		*x.nodePorts.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
 	}
 }
 
@@ -51,7 +52,7 @@ func (x *Index) Copy() Index {
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys())
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.nodePorts.Keys(), x.nodePorts.Values())
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
@@ -99,6 +100,10 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	}
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
+	}
+	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetAddress() != now.GetAddress() || old.GetLost() != now.GetLost() {
+		x.countNodePorts(old, -1)
+		x.countNodePorts(now, +1)
 	}
 }
 

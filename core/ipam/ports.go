@@ -159,7 +159,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
 				return errPublished(field, p, o)
 			}
-			if err := cmp.Or(rules.checkNodes(field, p), rules.checkAllowed(field, p)); err != nil {
+			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil {
 				return err
 			}
 		}
@@ -213,23 +213,46 @@ func sameHostPorts(a, b *logv1.PortForward) bool {
 
 // checkNodes refuses the port of a node, and an address at which no host would offer the ports. Hosts would also
 // divert the guests' connections to such an address.
-func (r PortRules) checkNodes(field string, p *logv1.PortForward) *logv1.Error {
+func (x *Index) checkNodes(field string, p *logv1.PortForward, r PortRules) *logv1.Error {
 	a, err := netip.ParseAddr(p.Address)
 	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address)
+	last, isUsed := vmspec.LastPort(vmspec.HostPorts(p)), false
+	x.nodePorts.Ascend(p.HostPort, func(port uint32, _ int) bool {
+		isUsed = port <= last
+		return false
+	})
 	for n := range r.Nodes {
-		port, _ := strconv.ParseUint(n.Address[strings.LastIndexByte(n.Address, ':')+1:], 10, 16) // 0 for a node without a port
-		report := n.Host.GetNetwork()
-		for _, own := range []uint32{uint32(port), report.GetPort()} { // TCP for the API, and UDP for WireGuard
-			if !n.Lost && p.HostPort <= own && own <= vmspec.LastPort(vmspec.HostPorts(p)) {
+		if known && !isUsed {
+			break
+		}
+		for _, own := range portsOfNode(n) {
+			if p.HostPort <= own && own <= last {
 				return errState(field, text.PortOfNode, own, n.Name)
 			}
 		}
-		known = known || slices.ContainsFunc(report.GetAddresses(), func(own string) bool { return strings.HasPrefix(own, p.Address+"/") })
+		known = known || slices.ContainsFunc(n.Host.GetNetwork().GetAddresses(), func(own string) bool { return strings.HasPrefix(own, p.Address+"/") })
 	}
 	if !known {
 		return errState(field+".address", text.PortAddressUnknown, p.Address)
 	}
 	return nil
+}
+
+// portsOfNode returns the ports that a node has: TCP for the API, and UDP for WireGuard. The node may be nil.
+func portsOfNode(n *logv1.Node) []uint32 {
+	if n == nil || n.Lost {
+		return nil
+	}
+	api, _ := strconv.ParseUint(n.Address[strings.LastIndexByte(n.Address, ':')+1:], 10, 16)
+	return slices.DeleteFunc([]uint32{uint32(api), n.Host.GetNetwork().GetPort()}, func(port uint32) bool { return port == 0 })
+}
+
+func (x *Index) countNodePorts(n *logv1.Node, delta int) {
+	for _, port := range portsOfNode(n) {
+		if count, _ := x.nodePorts.Delete(port); count+delta != 0 {
+			x.nodePorts.Set(port, count+delta)
+		}
+	}
 }
 
 func conflictKey(uid string, node uint64) string { return fmt.Sprintf("%s/%020d", uid, node) }

@@ -64,6 +64,7 @@ func (d *driver) checkInvariants(cmd *logv1.Command, resp *logv1.Response, chang
 	says(d.checkReferences())
 	says(d.checkHostTotals())
 	says(d.checkDeliveries())
+	says(d.checkTargetLeases())
 	if d.known.prompt {
 		says(d.checkOrders(cmd))
 		says(d.checkNothingOverlooked())
@@ -89,6 +90,19 @@ func (d *driver) rememberVMs() {
 		d.known.vms[vm.Name] = vm
 		return true
 	})
+}
+
+// checkTargetLeases checks that no placement waits for a later entry to get the right class of lease.
+func (d *driver) checkTargetLeases() (why string) {
+	d.VMs("", func(vm *logv1.VM) bool {
+		for _, at := range sidesOf(vm) {
+			if want := d.leaseFor(vm, d.Node(at.p.GetNodeId())); at.p != nil && at.p.TargetLease != want {
+				why = fmt.Sprintf("%s has the placement %v, and needs the lease %v", vm.Name, at.p, want)
+			}
+		}
+		return why == ""
+	})
+	return why
 }
 
 // checkImmutable checks that the records which an entry replaces were not modified. Frozen states

@@ -153,7 +153,7 @@ func (tx *tx) retireNode(n *logv1.Node) {
 	} else {
 		tx.putRecord(nodeKey(n.Id), n)
 	}
-	if host {
+	if host && tx.hostCount == 1 {
 		tx.updateLeases()
 	}
 }

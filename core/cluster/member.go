@@ -71,7 +71,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.addEvent("NodeAdded", "", n.Name, text.NodeAddress(n.Address))
-	if op.Host {
+	if op.Host && tx.hostCount == 2 { // the first host has needed no leases
 		tx.updateLeases()
 	}
 	return nodeResponse(n)

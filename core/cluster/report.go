@@ -49,11 +49,13 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	return nil
 }
 
-// updateLeasesForFacts recomputes the leases if a host's holds_forks has changed, because leaseFor
+// updateLeasesForFacts recomputes the leases on a host if its holds_forks has changed, because leaseFor
 // depends on it.
 func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
 	if facts != nil && facts.GetHoldsForks() != old.GetHost().GetFacts().GetHoldsForks() {
-		tx.updateLeases()
+		for _, vm := range tx.placedOn(old.Id) {
+			updateLease(tx, vm, old.Id)
+		}
 	}
 }
 

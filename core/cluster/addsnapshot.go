@@ -97,7 +97,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 	}
 	n, some := s.specNeed(spec), false
 	n.DiskMiB += vmspec.SnapshotMiB(spec)
-	for h := range s.emptiestFirst(n) {
+	for h := range s.candidates(s.hosts.Fitting(&schedule.Need{}), n) {
 		node := s.Node(h.ID)
 		if !has(node) {
 			continue

@@ -365,7 +365,7 @@ func (d *driver) checkReload(t *rapid.T) {
 	}
 	for name, pair := range map[string][2][]string{
 		"uids": {d.idx.VMByUID.Keys(), fresh.idx.VMByUID.Keys()}, "placed": {d.idx.PlacedVMs.Keys(), fresh.idx.PlacedVMs.Keys()},
-		"changes": {d.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {d.idx.HostsByLoad.Keys(), fresh.idx.HostsByLoad.Keys()}, "leaving": {d.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
+		"changes": {d.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {{d.hosts.String()}, {fresh.hosts.String()}}, "leaving": {d.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
 		"migrating": {d.idx.MigratingVMs.Keys(), fresh.idx.MigratingVMs.Keys()},
 		"pending":   {d.idx.PendingVMs.Keys(), fresh.idx.PendingVMs.Keys()}, "revised": {d.idx.ByRevision.Keys(), fresh.idx.ByRevision.Keys()}, "old": {d.idx.AnswersByAge.Keys(), fresh.idx.AnswersByAge.Keys()}, "names": {d.idx.NodeByName.Keys(), fresh.idx.NodeByName.Keys()},
 		"volumes": {d.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {d.idx.VolumeOrders.Keys(), fresh.idx.VolumeOrders.Keys()}, "copies": {d.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {d.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},

@@ -61,7 +61,11 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
 		}
 		need.DiskMiB = mib
 		for _, isNow := range []bool{true, false} {
-			for h := range s.emptiestFirst(need) {
+			search := need
+			if !isNow {
+				search.MilliCPU, search.MemoryMiB = 0, 0
+			}
+			for h := range s.emptiestFirst(search) {
 				if !isNow {
 					h.Used.MilliCPU, h.Used.MemoryMiB = 0, 0
 				}

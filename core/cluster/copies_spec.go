@@ -66,7 +66,10 @@ func defaultCopies(s *State, spec *logv1.VMSpec) uint32 {
 	}
 	plain, replicated := s.specNeed(spec), s.specNeed(spec)
 	replicated.Wants, replicated.DiskFiles = append(replicated.Wants, vmspec.WantCopies), replicated.Nix
-	if !schedule.FitsWhenEmpty(s.emptiestFirst(replicated), replicated) && schedule.FitsWhenEmpty(s.emptiestFirst(plain), plain) {
+	fits := func(n schedule.Need) bool {
+		return schedule.FitsWhenEmpty(s.candidates(s.hosts.FittingWhenEmpty(&n), n), n)
+	}
+	if !fits(replicated) && fits(plain) {
 		return 0
 	}
 	return count

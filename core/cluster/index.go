@@ -3,7 +3,6 @@ package cluster
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -230,25 +229,7 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 	if n.GetHost() != nil {
 		s.hostCount++
 	}
-	was, is := s.loadKey(o), s.loadKey(n)
-	if was == is {
-		return
-	}
-	if was != "" {
-		s.idx.HostsByLoad.Delete(was)
-	}
-	if is != "" {
-		s.idx.HostsByLoad.Set(is, n.Id)
-	}
-}
-
-// loadKey returns a node's key in hostsByLoad, or "" if the node is not schedulable.
-func (s *State) loadKey(n *logv1.Node) string {
-	if n == nil || !candidate.IsSchedulable(n) {
-		return ""
-	}
-	h := candidate.Load(n, s.vcpuOvercommit())
-	return h.Key()
+	s.hosts.Update(o, n, s.vcpuOvercommit())
 }
 
 // isUnused reports whether an artifact has no user and no name, so that it can be collected.

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/schedule"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -77,7 +79,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 		wantEqual(t, describeServers(s) != "", IsServer(n))
 		wantEqual(t, s.ServersVersion() != before.ServersVersion(), describeServers(s) != describeServers(before))
 		wantEqual(t, s.idx.DrainedNodes.Len() == 1, n.GetDrain() != nil)
-		wantEqual(t, s.idx.HostsByLoad.Len() == 1, n.GetHost() != nil && !n.Cordoned)
+		wantEqual(t, len(slices.Collect(s.emptiestFirst(schedule.Need{}))) == 1, n.GetHost() != nil && !n.Cordoned)
 		wantEqual(t, s.hostCount == 1, n.GetHost() != nil)
 	}, append(versions, nil)...)
 }

@@ -25,7 +25,6 @@ type indexes struct {
 	NodeByName       sortedIndex[string, uint64]      // node name -> id
 	OwnerByPublicKey sortedIndex[string, string]      // public key -> record key of its node or user
 	Servers          sortedIndex[uint64, struct{}]    // node
-	HostsByLoad      sortedIndex[string, uint64]      // load, node -> id of a schedulable host, emptiest first
 	DrainedNodes     sortedIndex[uint64, struct{}]    // node that is drained or shuts down
 
 	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"iter"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
@@ -88,18 +87,20 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 }
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
-// in for n. Hosts that n excludes are left out.
+// in for n. Most hosts that don't fit n are left out.
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
+	return s.candidates(s.hosts.Fitting(&n), n)
+}
+
+// candidates yields the hosts with the given ids, with their ports and devices filled in for n.
+func (s *State) candidates(ids iter.Seq[uint64], n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
-		overcommit := s.vcpuOvercommit()
-		s.idx.HostsByLoad.Scan(func(_ string, id uint64) bool {
-			if n.Excludes(id) {
-				return true
+		for id := range ids {
+			h := candidate.Host(s.Node(id), s.vcpuOvercommit())
+			if s.fillPortsAndDevices(h, n, ""); !yield(h) {
+				return
 			}
-			h := candidate.Host(s.Node(id), overcommit)
-			s.fillPortsAndDevices(h, n, "")
-			return yield(h)
-		})
+		}
 	}
 }
 
@@ -275,52 +276,19 @@ const NoHostCan = "NoHostCan"
 // whyNoHostCan returns why no host could satisfy n even if it were empty. The result is "" if a host
 // may fit later, or has not reported its facts yet.
 func (s *State) whyNoHostCan(n schedule.Need) string {
-	var words []string // distinct reasons, in the order of the hosts
-	names := map[string][]string{}
-	some := false
-	s.Nodes(func(node *logv1.Node) bool {
-		if node.Host == nil || node.Lost || n.Excludes(node.Id) {
-			return true
+	return s.hosts.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
+		node := s.Node(id)
+		h := candidate.Host(node, s.vcpuOvercommit())
+		h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
+		for _, d := range n.Devices {
+			h.Devices[d.Kind] = len(reserve.OfKind(node.Host.Facts.GetDevices(), d.Kind))
 		}
-		var why []string
-		for _, o := range schedule.Obstacles(nil, s.asEmptyHost(node, n), n) {
-			if o.Forever() && !((o.Kind == schedule.Ports || o.Kind == schedule.Interface) && s.VM(o.Have).GetDeleting()) {
-				why = append(why, o.Text())
-			}
-		}
-		if some = node.Host.Facts == nil || len(why) == 0; some {
-			return false
-		}
-		all := strings.Join(why, ", ")
-		if names[all] == nil {
-			words = append(words, all)
-		}
-		names[all] = append(names[all], node.Name)
-		return true
+		s.fillTakenPorts(h, n, "") // other VMs keep their ports
+		s.findTakenInterfaces(h, n, "")
+		return node.Name, slices.DeleteFunc(schedule.Obstacles(nil, h, n), func(o schedule.Obstacle) bool {
+			return !o.Forever() || (o.Kind == schedule.Ports || o.Kind == schedule.Interface) && s.VM(o.Have).GetDeleting()
+		})
 	})
-	if some || len(words) == 0 {
-		return ""
-	}
-	why := text.NoHostCanRun.With()
-	for i, w := range words {
-		if i == 3 {
-			return text.AndOthers.With(why)
-		}
-		why += map[bool]string{true: ": ", false: "; "}[i == 0] + describe.Hosts(names[w]) + " " + w
-	}
-	return why
-}
-
-// asEmptyHost returns a host as if nothing ran there, except that other VMs keep their ports.
-func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
-	h := candidate.Host(node, s.vcpuOvercommit())
-	h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
-	for _, d := range n.Devices {
-		h.Devices[d.Kind] = len(reserve.OfKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
-	}
-	s.fillTakenPorts(h, n, "")
-	s.findTakenInterfaces(h, n, "")
-	return h
 }
 
 // leaseFor returns the lease class that a VM should now have on a host.

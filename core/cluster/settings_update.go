@@ -29,7 +29,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		tx.meta.NetworkRevision = tx.index
 	}
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
-		tx.rekeyHosts(old)
+		for n := range tx.Nodes {
+			tx.hosts.Update(n, n, tx.vcpuOvercommit())
+		}
 		tx.retryPending()
 	}
 	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
@@ -72,18 +74,6 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 			describe.Names(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
 	}
 	return nil
-}
-
-// rekeyHosts re-sorts hostsByLoad after a change of the vCPU overcommit.
-func (s *State) rekeyHosts(old *logv1.Settings) {
-	s.Nodes(func(n *logv1.Node) bool {
-		if candidate.IsSchedulable(n) {
-			was, is := candidate.Load(n, uint64(old.VcpuOvercommitMilli)), candidate.Load(n, s.vcpuOvercommit())
-			s.idx.HostsByLoad.Delete(was.Key())
-			s.idx.HostsByLoad.Set(is.Key(), n.Id)
-		}
-		return true
-	})
 }
 
 func settingsResponse(s *logv1.Settings) *logv1.Response {

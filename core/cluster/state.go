@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/hostindex"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -27,6 +28,7 @@ type State struct {
 	// sorted range.
 	idx            indexes
 	addresses      ipam.Index
+	hosts          hostindex.Index
 	hostCount      int
 	eventBytes     int
 	resourceBytes  int // the sum of record.bytes
@@ -104,7 +106,7 @@ func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
-	c.addresses = s.addresses.Copy()
+	c.addresses, c.hosts = s.addresses.Copy(), s.hosts.Copy()
 	c.dirty, c.trackChanges = nil, false
 	return &c
 }

@@ -10,8 +10,8 @@
 //	(load, instances, id)
 //
 // This order spreads VMs over the emptiest hosts, and evenly over equal ones. The caller keeps its
-// hosts in this order (see [Host.Key]). The first one nearly always fits, so a choice rarely scans
-// the cluster.
+// hosts in this order (see [Host.Key]). Package hostindex does that, and leaves out most hosts
+// that don't fit.
 //
 // Hypervisors and their capabilities are opaque numbers and bits here. The Need supplies their names
 // for messages.

@@ -170,6 +170,10 @@ var consensusBugs = []Mutant{
 		Caught: []string{capacity}, Harder: sim.Crowded,
 	},
 	{
+		Name: "FreeHostOverlooked", What: "a subtree of the index of hosts ignores what its emptiest hosts offer",
+		Caught: []string{"an explanation agrees with the scheduler", "a VM goes to the emptiest host", atRest}, Harder: sim.Crowded,
+	},
+	{
 		Name: "PriorityIgnored", What: "what waits for a host is placed oldest first, whatever its priority",
 		Caught: []string{inTurn}, Story: hostLossWithPriorities,
 	},

@@ -1,0 +1,184 @@
+// Package hostindex finds the hosts that may fit a VM, without a look at most of the others.
+//
+// All hosts are in one search tree, in the order of schedule.Host.Key. The hosts with a label are also in a tree for
+// that label. Each subtree records the most that any of its hosts offers, so a search skips a subtree that offers too little.
+//
+// A search may yield hosts that don't fit, and schedule.Obstacles decides. A search never leaves out a host that fits.
+// These obstacles still cost a look at each host that has no other:
+//
+//   - ports, interfaces and devices that other VMs use
+//   - missing directories and links, and networks that are cut off
+//   - a combination, such as hosts without free memory among hosts without free vCPUs
+package hostindex
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/sorted"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Index has the hosts that are not lost. The zero value is empty.
+type Index struct {
+	hosts sorted.Map[uint64, *host]
+	trees sorted.Map[string, *tree] // by group
+}
+
+// A group is a label as key=value, or one of these.
+const (
+	allHosts     = ""
+	withoutFacts = "?"
+)
+
+// host is immutable.
+type host struct {
+	id     uint64
+	key    string
+	groups []string
+	offer
+}
+
+// Copy returns an independent copy in constant time.
+func (x *Index) Copy() Index { return Index{*x.hosts.Copy(), *x.trees.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *Index) String() string {
+	var b strings.Builder
+	for group, t := range x.trees.Scan {
+		fmt.Fprintf(&b, "%q %v:", group, t.most)
+		t.search(func(*offer) bool { return true }, func(h *host) bool {
+			fmt.Fprintf(&b, " %x %v", h.key, h.offer)
+			return true
+		})
+	}
+	return fmt.Sprint(x.hosts.Keys(), b.String())
+}
+
+// Update replaces the entries of the record old with those of now. Either may be nil. After a change of the
+// overcommit, each node needs an update.
+func (x *Index) Update(old, now *logv1.Node, overcommitMilli uint64) {
+	was, _ := x.hosts.Get(old.GetId())
+	var is *host
+	if now.GetHost() != nil && !now.Lost {
+		// Nearly every entry of the log stores a node, and leaves these pointers as they are.
+		if was != nil && old.Host.Facts == now.Host.Facts && old.Host.Network == now.Host.Network && old.Tags == now.Tags {
+			h := was.withLoad(now, overcommitMilli)
+			if h.key == was.key && h.offer == was.offer {
+				return
+			}
+			is = &h
+		} else {
+			is = new(newHost(now).withLoad(now, overcommitMilli))
+		}
+	}
+	if was != nil {
+		x.hosts.Delete(was.id)
+		for _, group := range was.groups {
+			if t, _ := x.trees.Delete(group); t.size > 1 {
+				x.trees.Set(group, t.without(was))
+			}
+		}
+	}
+	if is != nil {
+		x.hosts.Set(is.id, is)
+		for _, group := range is.groups {
+			t, _ := x.trees.Get(group)
+			x.trees.Set(group, t.with(is))
+		}
+	}
+}
+
+// newHost returns the parts of a host that don't depend on its VMs.
+func newHost(n *logv1.Node) host {
+	view := candidate.Host(n, 0)
+	h := host{id: n.Id, groups: []string{allHosts}, offer: abilitiesOf(view, len(n.Host.Facts.GetDevices()) > 0)}
+	if n.Host.Facts == nil {
+		h.groups = append(h.groups, withoutFacts)
+	}
+	// any order: the groups are sorted below
+	for key, value := range view.Labels {
+		h.groups = append(h.groups, key+"="+value)
+	}
+	slices.Sort(h.groups)
+	h.groups = slices.Compact(h.groups)
+	return h
+}
+
+func (h host) withLoad(n *logv1.Node, overcommitMilli uint64) host {
+	load := candidate.Load(n, overcommitMilli)
+	h.key, h.capacity, h.free, h.traits = load.Key(), load.Capacity, freeOf(&load), h.traits|schedulable
+	if !candidate.IsSchedulable(n) { // such hosts come last, and must not make their subtrees look free
+		h.key, h.free, h.traits = "\xff"+h.key, schedule.Resources{}, h.traits&^schedulable
+	}
+	return h
+}
+
+// Fitting yields the schedulable hosts that may fit n now, emptiest first. Only the resources count for a
+// need that accepts no hypervisor, such as that of a volume.
+func (x *Index) Fitting(n *schedule.Need) iter.Seq[uint64] {
+	want := demandOf(n)
+	want.free, want.traits = n.Resources, want.traits|schedulable
+	if len(n.Accept) > 0 && !isBound(n) {
+		want.traits |= diskNotFull
+	}
+	return x.search(n, want)
+}
+
+// FittingWhenEmpty is like Fitting, but ignores the resources that are in use.
+func (x *Index) FittingWhenEmpty(n *schedule.Need) iter.Seq[uint64] {
+	want := demandOf(n)
+	want.traits |= schedulable
+	return x.search(n, want)
+}
+
+// search yields the hosts that n does not exclude, and that meet want, in the order of their keys.
+func (x *Index) search(n *schedule.Need, want demand) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		if !isBound(n) {
+			x.smallestTree(n).search(want.isMetBy, func(h *host) bool { return yield(h.id) })
+			return
+		}
+		hosts := x.hostsWithData(n)
+		slices.SortFunc(hosts, func(a, b *host) int { return strings.Compare(a.key, b.key) })
+		for _, h := range hosts {
+			if want.isMetBy(&h.offer) && !yield(h.id) {
+				return
+			}
+		}
+	}
+}
+
+// smallestTree returns the tree of the rarest label that n requires, or that of all hosts.
+func (x *Index) smallestTree(n *schedule.Need) *tree {
+	smallest, _ := x.trees.Get(allHosts)
+	// any order: each of the trees has all hosts that fit
+	for key, value := range n.Require {
+		if t, _ := x.trees.Get(key + "=" + value); value != "" && t.len() < smallest.len() { // a missing label equals ""
+			smallest = t
+		}
+	}
+	return smallest
+}
+
+// isBound reports whether data or a snapshot limits n to a few hosts.
+func isBound(n *schedule.Need) bool { return n.Only != 0 || len(n.Local) > 0 }
+
+// hostsWithData returns the hosts that a bound need does not exclude, by ascending id.
+func (x *Index) hostsWithData(n *schedule.Need) (hosts []*host) {
+	ids := []uint64{n.Only}
+	if len(n.Local) > 0 {
+		ids = append([]uint64{n.Local[0].Host}, n.Local[0].Copies[:]...)
+	}
+	slices.Sort(ids)
+	for _, id := range slices.Compact(ids) {
+		if h, ok := x.hosts.Get(id); ok && !n.Excludes(id) {
+			hosts = append(hosts, h)
+		}
+	}
+	return hosts
+}

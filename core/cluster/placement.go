@@ -89,7 +89,14 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
 // in for n. Most hosts that don't fit n are left out.
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
-	return s.candidates(s.hosts.Fitting(&n), n)
+	return func(yield func(*schedule.Host) bool) {
+		for id := range s.hosts.Fitting(&n) { // a call of candidates would allocate more for each create
+			h := candidate.Host(s.Node(id), s.vcpuOvercommit())
+			if s.fillPortsAndDevices(h, n, ""); !yield(h) {
+				return
+			}
+		}
+	}
 }
 
 // candidates yields the hosts with the given ids, with their ports and devices filled in for n.

@@ -121,34 +121,36 @@ func (h host) withLoad(n *logv1.Node, overcommitMilli uint64) host {
 // Fitting yields the schedulable hosts that may fit n now, emptiest first. Only the resources count for a
 // need that accepts no hypervisor, such as that of a volume.
 func (x *Index) Fitting(n *schedule.Need) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) { x.searchNow(n, yield) }
+}
+
+func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
 	want := demandOf(n)
 	want.free, want.traits = n.Resources, want.traits|schedulable
 	if len(n.Accept) > 0 && !isBound(n) {
 		want.traits |= diskNotFull
 	}
-	return x.search(n, want)
+	x.search(n, want, yield)
 }
 
 // FittingWhenEmpty is like Fitting, but ignores the resources that are in use.
 func (x *Index) FittingWhenEmpty(n *schedule.Need) iter.Seq[uint64] {
 	want := demandOf(n)
 	want.traits |= schedulable
-	return x.search(n, want)
+	return func(yield func(uint64) bool) { x.search(n, want, yield) }
 }
 
 // search yields the hosts that n does not exclude, and that meet want, in the order of their keys.
-func (x *Index) search(n *schedule.Need, want demand) iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		if !isBound(n) {
-			x.smallestTree(n).search(want.isMetBy, func(h *host) bool { return yield(h.id) })
+func (x *Index) search(n *schedule.Need, want demand, yield func(uint64) bool) {
+	if !isBound(n) {
+		x.smallestTree(n).search(want.isMetBy, func(h *host) bool { return yield(h.id) })
+		return
+	}
+	hosts := x.hostsWithData(n)
+	slices.SortFunc(hosts, func(a, b *host) int { return strings.Compare(a.key, b.key) })
+	for _, h := range hosts {
+		if want.isMetBy(&h.offer) && !yield(h.id) {
 			return
-		}
-		hosts := x.hostsWithData(n)
-		slices.SortFunc(hosts, func(a, b *host) int { return strings.Compare(a.key, b.key) })
-		for _, h := range hosts {
-			if want.isMetBy(&h.offer) && !yield(h.id) {
-				return
-			}
 		}
 	}
 }

@@ -26,7 +26,7 @@ func (x *Index) WhyNoHostCan(n *schedule.Need, inspect Inspect) string {
 	if anyWithoutFacts || len(hosts) == 0 {
 		return ""
 	}
-	for id := range x.search(n, demandOf(n)) {
+	for id := range func(yield func(uint64) bool) { x.search(n, demandOf(n), yield) } {
 		if _, obstacles := inspect(id); len(obstacles) == 0 {
 			return ""
 		}

@@ -112,7 +112,7 @@ func (d *driver) checkImmutable(changes []Change) string {
 		d.known.stored = map[string]Change{}
 	}
 	for _, c := range changes {
-		if old := d.known.stored[c.Key]; old.Record != nil && c.Key != metaKey && !bytes.Equal(old.Value(), logv1.Encode(old.Record)) {
+		if old := d.known.stored[c.Key]; old.Record != nil && c.Key != metaKey && !bytes.Equal(old.Value(), encodeRecord(old.Record)) {
 			return fmt.Sprintf("the record %q of the entry %d was modified to %v", c.Key, old.Index, old.Record)
 		}
 		c.Value()

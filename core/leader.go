@@ -172,7 +172,10 @@ func (l *leader) tick() {
 			l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
 		}
 	}
-	if l.now.Boot-l.choreProposedAt >= second && (l.state.Meta().PlaceMore || l.state.CollectDue(l.loggedTime())) {
+	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
+	last, _ := l.log.LastIndex()
+	isDue, isIdle := l.now.Boot-l.choreProposedAt >= second, last == l.state.Revision() && !l.writer.busy
+	if l.state.Meta().PlaceMore && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
 		l.choreProposedAt = l.now.Boot
 		if l.state.Meta().PlaceMore {
 			l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"fmt"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -296,4 +297,19 @@ func TestLapsedHostIsNotReady(t *testing.T) {
 	state := r.commit().node.State()
 	r.expectText(text.Sentence(state.Unready(state.Node(hostID))), "responds, but its lease has expired")
 	r.expectNone(r.wait(second).sync(lapsed).proposals())
+}
+
+func TestIdleLeaderContinuesToPlaceAtEachTick(t *testing.T) {
+	r := newRig(t)
+	r.meta.PlaceMore = true
+	for i := range 300 {
+		r.addVM(fmt.Sprint("waiting", i), 150).Placement = nil
+	}
+	r.lead() // its first entry has no command, and places nothing
+	for range 3 {
+		r.expect(r.wait(milli).tickProposals(), &logv1.PlaceOp{})
+		r.expectNone(r.wait(milli).tickProposals())
+		r.commit()
+	}
+	r.expectNone(r.wait(second).tickProposals())
 }

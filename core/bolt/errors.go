@@ -27,7 +27,7 @@ func corruptionError(format string, args ...any) error {
 func adviceFor(err error) string {
 	switch {
 	case errors.Is(err, ErrCorrupt):
-		return "the file was not changed: check the drive, move the database elsewhere, " +
+		return "the file was not changed: check the drive, move the database and its file " + walSuffix + " elsewhere, " +
 			"and let this node join again as a new one, which keeps its disks"
 	case errors.Is(err, ErrNewer):
 		return "the file was not changed: start the newer version of blixard again"

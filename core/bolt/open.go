@@ -98,6 +98,9 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if !info.Mode().IsRegular() {
 		return nil, core.Image{}, fmt.Errorf("the path is not a regular file (%s)", info.Mode())
 	}
+	if err := f.Sync(); err != nil { // the last process may have ended before its sync
+		return nil, core.Image{}, err
+	}
 	image, found, err := loadImage(f, info.Size())
 	if err != nil {
 		return nil, core.Image{}, err

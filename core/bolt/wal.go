@@ -44,14 +44,23 @@ func createWAL(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	page := make([]byte, 4<<10) // one large write would be cached as one folio, which each sync must scan
-	for written := 0; written < walSize && err == nil; written += len(page) {
-		_, err = f.Write(page)
+	const perPage = 8 // one large write would be cached as one folio, which each sync must scan
+	for first := 0; first < walSize/sectorSize && err == nil; first += perPage {
+		_, err = f.Write(unusedSectors(first, perPage))
 	}
 	if err = errors.Join(err, f.Truncate(walSize), f.Sync(), durable.SyncDir(filepath.Dir(path))); err != nil {
 		return nil, errors.Join(err, f.Close(), os.Remove(path))
 	}
 	return f, nil
+}
+
+// unusedSectors returns sectors that follow no checkpoint. They have checksums, so that a sector of zeros means damage.
+func unusedSectors(first, count int) []byte {
+	b := bytes.Repeat([]byte{0xfe}, count*sectorSize) // the id of a checkpoint is odd
+	for i := range count {
+		binary.BigEndian.PutUint32(b[i*sectorSize:], sectorChecksum(first+i, b[i*sectorSize:][:sectorSize]))
+	}
+	return b
 }
 
 // openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
@@ -111,12 +120,11 @@ func readFrames(content []byte, checkpoint uint64) (ops []core.Op, err error) {
 	if len(content) != walSize {
 		return nil, corruptionError("the file has %d bytes, and not %d", len(content), walSize)
 	}
-	var unused [sectorSize]byte
 	var payload []byte
 	first := 0 // the sector after the last complete frame
 	for i := range walSize / sectorSize {
 		s := content[i*sectorSize:][:sectorSize]
-		if binary.BigEndian.Uint32(s) != sectorChecksum(i, s) && !bytes.Equal(s, unused[:]) {
+		if binary.BigEndian.Uint32(s) != sectorChecksum(i, s) {
 			return nil, corruptionError("sector %d does not match its checksum", i)
 		}
 		if binary.BigEndian.Uint64(s[4:]) != checkpoint {

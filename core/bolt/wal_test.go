@@ -104,8 +104,9 @@ func TestDamagedWALIsRejected(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
 		"a bit of the last frame":  func(b []byte) []byte { b[last+100] ^= 1; return b },
 		"a bit of its header":      func(b []byte) []byte { b[last+5] ^= 1; return b },
-		"a lost earlier sector":    func(b []byte) []byte { clear(b[last-sectorSize:][:sectorSize]); return b },
-		"a lost first page":        func(b []byte) []byte { clear(b[:4096]); return b },
+		"a lost earlier write":     func(b []byte) []byte { copy(b, unusedSectors(0, 1)); return b },
+		"zeros in the last frame":  func(b []byte) []byte { clear(b[last:]); return b },
+		"only zeros":               func(b []byte) []byte { clear(b); return b },
 		"a sector in another spot": func(b []byte) []byte { copy(b[last:][:sectorSize], b[last+sectorSize:]); return b },
 		"a short file":             func(b []byte) []byte { return b[:last] },
 		"no file":                  func([]byte) []byte { return nil },

@@ -301,3 +301,21 @@ func TestRefusalInBatchRemovesLaterReplicas(t *testing.T) {
 		t.Errorf("got %s and the failure of %q, want %s", lines, r.FailedVM(), want)
 	}
 }
+
+func TestEachRefusalInBatchIsShown(t *testing.T) {
+	c, web := newFake(t, 1), service("web", "w:1")
+	web.Replicas = new(uint32(2))
+	p, err := NewPlan(shop(web), &c.Cluster, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.VMs = append(c.VMs, &blixardv1.VM{Name: "web-1"}, &blixardv1.VM{Name: "web-2"})
+	r, res, events := New(p), Result{}, ""
+	for step := (Step{Request: r.Next(res).Request}); step.Request != nil; events += fmt.Sprint(step.Events) {
+		c.answer(step.Request, &res)
+		step = r.Next(res)
+	}
+	if r.Failure == nil || !strings.Contains(events, "web-2 was not created: exists") {
+		t.Errorf("got the failure %v, and the events %s", r.Failure, events)
+	}
+}

@@ -129,17 +129,20 @@ func (r *Rollout) nextBatch() *blixardv1.BatchCreateVMsRequest {
 
 // judgeBatch records all results before the first failure, because the recovery includes the VMs after it.
 func (r *Rollout) judgeBatch(res Result) {
-	var failed task
-	var failure *Error
-	for i, t := range r.tasks[:r.sent] {
+	sent, errs := slices.Clone(r.tasks[:r.sent]), make([]*Error, r.sent)
+	for i, t := range sent {
 		one := res.Batch[i]
 		one.NowMs = res.NowMs
-		if _, err := r.judge(t, one); err != nil && failure == nil {
-			failed, failure = t, err
-		}
+		_, errs[i] = r.judge(t, one)
 	}
-	if r.tasks = r.tasks[r.sent:]; failure != nil {
-		r.fail(failed, failure)
+	r.tasks = r.tasks[r.sent:]
+	before := r.Failure
+	for i, t := range sent {
+		if errs[i] != nil && r.Failure == before {
+			r.fail(t, errs[i])
+		} else if errs[i] != nil {
+			r.report(t.Change, "was not created: %v", errs[i])
+		}
 	}
 }
 

@@ -47,7 +47,10 @@ func (s *Session) ChangeVMs(what string, names []string, prepare func(name strin
 	})
 }
 
-// CreateAll is ChangeVMs for several new VMs, which are sent in batches after all have been prepared.
+// maxBatchDelay is the time after which the prepared VMs are created, so that they don't wait for the uploads of all others.
+const maxBatchDelay = 200 * time.Millisecond
+
+// CreateAll is ChangeVMs for several new VMs, which are sent in batches.
 // explain may add details to the error of a request.
 func (s *Session) CreateAll(
 	names []string, prepare func(name string) (*blixardv1.CreateVMRequest, error), explain func(name string, err error) error, goal VMGoal,
@@ -57,7 +60,8 @@ func (s *Session) CreateAll(
 	}
 	var requests []*blixardv1.CreateVMRequest
 	results := map[string]client.Created{}
-	for _, name := range names {
+	sentAt := time.Now()
+	for i, name := range names {
 		if err := cmp.Or(s.parent.Err(), s.checkTimeLeft(name)); err != nil {
 			results[name] = client.Created{Err: err}
 		} else if request, err := prepare(name); err != nil {
@@ -65,15 +69,19 @@ func (s *Session) CreateAll(
 		} else {
 			requests = append(requests, request)
 		}
-	}
-	for i, r := range s.CreateVMs(s.ctx, requests) {
-		name := requests[i].Name
-		if r.RequestID == "" {
-			r.Err = cmp.Or(s.checkTimeLeft(name), r.Err)
-		} else if r.Err != nil {
-			r.Err = &failure.RequestError{ID: r.RequestID, Err: explain(name, r.Err)}
+		if len(requests) == 0 || i < len(names)-1 && time.Since(sentAt) < maxBatchDelay {
+			continue
 		}
-		results[name] = r
+		for j, r := range s.CreateVMs(s.ctx, requests) {
+			name := requests[j].Name
+			if r.RequestID == "" {
+				r.Err = cmp.Or(s.checkTimeLeft(name), r.Err)
+			} else if r.Err != nil {
+				r.Err = &failure.RequestError{ID: r.RequestID, Err: explain(name, r.Err)}
+			}
+			results[name] = r
+		}
+		requests, sentAt = nil, time.Now()
 	}
 	var accepted []*Change
 	err := s.ForEachName(names, func(name string) error {

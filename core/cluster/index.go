@@ -223,6 +223,14 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 	case is && !was:
 		s.idx.DrainedNodes.Set(n.Id, struct{}{})
 	}
+	for mode := range logv1.NetworkMode(len(s.networkModes)) {
+		if o != nil && o.Host.GetNetwork().GetMode() == mode {
+			s.networkModes[mode]--
+		}
+		if n != nil && n.Host.GetNetwork().GetMode() == mode {
+			s.networkModes[mode]++
+		}
+	}
 	if o.GetHost() != nil {
 		s.hostCount--
 	}

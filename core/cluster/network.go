@@ -150,10 +150,6 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 
 // mayHaveRoot reports whether a host has root, or no host has reported that it lacks root.
 func (s *State) mayHaveRoot() bool {
-	best := logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
-	s.Nodes(func(n *logv1.Node) bool {
-		best = max(best, n.GetHost().GetNetwork().GetMode())
-		return best != logv1.NetworkMode_NETWORK_MODE_ROOT
-	})
-	return best == logv1.NetworkMode_NETWORK_MODE_ROOT || best == logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
+	return s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOT] > 0 ||
+		s.networkModes[logv1.NetworkMode_NETWORK_MODE_NONE]+s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOTLESS] == 0
 }

@@ -93,7 +93,7 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	nodes, want, here := copySite(tx.State).PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
-		for h := range tx.emptiestFirst(schedule.Need{}) {
+		for h := range tx.candidates(tx.hosts.Fitting(&n), schedule.Need{}) {
 			if len(nodes) >= want {
 				break
 			}

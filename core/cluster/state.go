@@ -30,6 +30,7 @@ type State struct {
 	addresses      ipam.Index
 	hosts          hostindex.Index
 	hostCount      int
+	networkModes   [logv1.NetworkMode_NETWORK_MODE_ROOT + 1]int // how many nodes have reported each
 	eventBytes     int
 	resourceBytes  int // the sum of record.bytes
 	answerCount    int // the sum of idx.AnswerCounts

@@ -21,7 +21,7 @@ type cluster struct {
 	dir string
 	// processes begins with the servers.
 	processes []*exec.Cmd
-	// dial returns the client with a number. Client 0 begins at the leader, and the others are spread evenly.
+	// dial returns the client with a number. Client 0 begins at the leader, and the others begin evenly spread.
 	dial func(i int) (conn, error)
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 )
 
 // text is the content of each create.
@@ -41,6 +42,10 @@ type result struct {
 // measure starts a new cluster, and runs all loads. After an error, the directory with the logs is kept.
 func measure(ctx context.Context, s system) (r result, err error) {
 	c := &cluster{}
+	var fs unix.Statfs_t
+	if unix.Statfs(os.TempDir(), &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
+		return r, fmt.Errorf("%s is in memory, where a sync costs nothing: set TMPDIR to a directory on a disk", os.TempDir())
+	}
 	if c.dir, err = os.MkdirTemp("", "bx-bench-"); err != nil {
 		return r, err
 	}
@@ -100,22 +105,36 @@ func (c *cluster) runLoad(ctx context.Context, clients, calls int, call func(con
 			return sample{}, err
 		}
 		defer conns[i].close()
-		for range 2 { // the first answer may name the leader
-			if err := call(ctx, conns[i]); err != nil {
-				return sample{}, err
-			}
+	}
+	for range 3 { // Blixard's clients learn who leads, try that server, and move there
+		if _, err := callAll(ctx, conns, clients, call); err != nil {
+			return sample{}, err
 		}
 	}
 	cpuBefore, _, err := c.usage()
 	if err != nil {
 		return sample{}, err
 	}
+	start := time.Now()
+	took, err := callAll(ctx, conns, calls, call)
+	if err != nil {
+		return sample{}, err
+	}
+	elapsed := time.Since(start)
+	cpu, _, err := c.usage()
+	slices.Sort(took)
+	return sample{float64(calls) / elapsed.Seconds(), (cpu - cpuBefore) * 1e6 / float64(calls), took[calls*99/100].Seconds() * 1e3}, err
+}
+
+// callAll makes a number of calls, at least one with each client, and returns their durations.
+func callAll(ctx context.Context, conns []conn, calls int, call func(context.Context, conn) error) ([]time.Duration, error) {
 	var begun atomic.Int64
-	took, start := make([]time.Duration, calls), time.Now()
+	begun.Store(int64(len(conns)))
+	took := make([]time.Duration, calls)
 	group, ctx := errgroup.WithContext(ctx)
-	for _, conn := range conns {
+	for i, conn := range conns {
 		group.Go(func() (err error) {
-			for n := begun.Add(1); n <= int64(calls) && err == nil; n = begun.Add(1) {
+			for n := int64(i + 1); n <= int64(calls) && err == nil; n = begun.Add(1) {
 				sent := time.Now()
 				err = call(ctx, conn)
 				took[n-1] = time.Since(sent)
@@ -123,11 +142,5 @@ func (c *cluster) runLoad(ctx context.Context, clients, calls int, call func(con
 			return err
 		})
 	}
-	if err := group.Wait(); err != nil {
-		return sample{}, err
-	}
-	elapsed := time.Since(start)
-	cpu, _, err := c.usage()
-	slices.Sort(took)
-	return sample{float64(calls) / elapsed.Seconds(), (cpu - cpuBefore) * 1e6 / float64(calls), took[calls*99/100].Seconds() * 1e3}, err
+	return took, group.Wait()
 }

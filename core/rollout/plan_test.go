@@ -319,3 +319,30 @@ func TestEachRefusalInBatchIsShown(t *testing.T) {
 		t.Errorf("got the failure %v, and the events %s", r.Failure, events)
 	}
 }
+
+// The status of a VM without a host does not show which generation has run.
+func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
+	c := newFake(t, 1)
+	c.expect(shop(service("db", "d:1", "data"), service("web", "w:1")), Options{}, "+data +db+web up:db up:web")
+	db := named(c.VMs, "db")
+	db.DesiredState, db.Status = blixardv1.DesiredState_DESIRED_STATE_STOPPED, &blixardv1.VMStatus{}
+	c.Generations = map[string][]*blixardv1.VMGeneration{"db": {{Generation: 1, Spec: db.Spec}}}
+	p, err := NewPlan(shop(service("db", "d:2", "data"), service("web", "w:2")), &c.Cluster, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := New(p)
+	for step := r.Next(Result{}); step.Request != nil; {
+		var res Result
+		switch res.VM, _ = c.apply(step.Request); req := step.Request.(type) {
+		case *blixardv1.RestartVMRequest:
+			res.Err = fmt.Errorf("%s does not start", req.Name)
+		case *blixardv1.RollbackVMRequest:
+			t.Fatalf("%s is rolled back", req.Name)
+		}
+		step = r.Next(res)
+	}
+	if r.FailedVM() != "web" || named(c.VMs, "db").Generation != 2 {
+		t.Errorf("the deploy has failed at %q, and left %v", r.FailedVM(), named(c.VMs, "db"))
+	}
+}

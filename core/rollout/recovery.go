@@ -97,7 +97,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	case c.isAddedReplica() && !writesData(c.Spec):
 		s.add(one, remove, awaitGone)
 	case from == nil || from.Generation == v.seen.Generation:
-	case (hasRunNew || shouldRun(v.seen)) && r.mayHaveWritten(c):
+	case r.mayHaveWritten(c):
 		r.report(c, "was not rolled back, because the new version may have changed its data.")
 		r.offerRollback(c, from)
 	default:

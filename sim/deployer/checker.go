@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -125,6 +126,13 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 // isAbandoned reports whether an event tells the user that the rollback of a VM has failed.
 func isAbandoned(e rollout.Event) bool { return strings.HasPrefix(e.Text, "is not back") }
 
+// leavesStopped reports whether the plan has shown a VM as stopped. The deploy does not try the version of such a VM.
+func (d *Deploy) leavesStopped(vm *logv1.VM) bool {
+	return slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
+		return c.Before.GetUid() == vm.Uid && c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	})
+}
+
 // checkResult compares the state at the end of a rollout with its source, unless the deploy has lost its lock.
 func (d *Deploy) checkResult(view *cluster.State) {
 	w := d.user.w
@@ -152,7 +160,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	versions, missing := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}, 1+int(d.Replicas)+min(d.Nix, 1)
 	view.VMs("", func(vm *logv1.VM) bool {
 		if service := serviceOf(vm); service != "" && (service != Nix || d.Nix != 0 || d.Options.Prune || d.Options.Down) {
-			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion {
+			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
 				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.session, d.Source, vm.Name, versionOf(vm.Spec))
 			}
 		}

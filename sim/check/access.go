@@ -88,13 +88,14 @@ func (ck *accessChecker) onEntry(w *env, n *newest.State, entry []cluster.Change
 				w.FailRun(notForged, "the command of a traitor is in the log at %d", r.Index)
 			}
 			if cmd := ck.commands[r.Key]; cmd != nil && r.Index == entry[i].Index {
-				ck.onAnswer(w, n, cmd, r.Response.GetError().GetCode())
+				ck.onAnswer(w, n, cmd, r.Response)
 			}
 		}
 	}
 }
 
-func (ck *accessChecker) onAnswer(w *env, n *newest.State, cmd *logv1.Command, code logv1.ErrorCode) {
+func (ck *accessChecker) onAnswer(w *env, n *newest.State, cmd *logv1.Command, resp *logv1.Response) {
+	code := resp.GetError().GetCode()
 	maps.DeleteFunc(ck.tokens, func(_ string, t *logv1.Token) bool { return t.Deadline < n.Meta.LoggedTime })
 	if cmd.Credential != nil {
 		w.checks["access"]++
@@ -118,7 +119,7 @@ func (ck *accessChecker) onAnswer(w *env, n *newest.State, cmd *logv1.Command, c
 		ck.checkNewKeys(w, n, op.SetAuthority.Authority)
 	case *logv1.Command_RemoveNode:
 		if op.RemoveNode.Evict {
-			ck.onEviction(n, op.RemoveNode.Name)
+			ck.onEviction(n, resp.GetNode())
 		}
 	case *logv1.Command_Login:
 		t := ck.tokens[cmd.Credential.Token]

@@ -9,13 +9,11 @@ import (
 
 const keysUnknown = "an evicted server does not get the new keys"
 
-// onEviction follows the eviction of a node. A server has seen all tokens.
-func (ck *accessChecker) onEviction(n *newest.State, name string) {
-	for _, id := range n.ChangedNodes {
-		if node := n.Nodes[id]; node.GetLost() && node.Name == name && node.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-			ck.evicted, ck.evictedAt = id, n.Index
-			clear(ck.tokens)
-		}
+// onEviction follows the eviction of the node in a response. A server has seen all tokens.
+func (ck *accessChecker) onEviction(n *newest.State, node *logv1.Node) {
+	if node.GetServer() != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+		ck.evicted, ck.evictedAt = node.Id, n.Index
+		clear(ck.tokens)
 	}
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/sim/mutant"
@@ -23,6 +25,7 @@ func searchMutants(args []string) int {
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
 	plain := f.Bool("plain", false, "use only random seeds, without the stories and worlds for single bugs")
 	few := f.Bool("few", false, "plant only the bugs that CI plants")
+	fresh := f.Bool("fresh", false, "ignore the seeds that found the bugs last time")
 	shrinks := f.Bool("shrink", false, "shrink the run that finds each bug, for at most a minute")
 	verbose := f.Bool("v", false, "print each failure")
 	if f.Parse(args) != nil {
@@ -42,83 +45,77 @@ func searchMutants(args []string) int {
 		fmt.Fprintln(os.Stderr, "blixard-sim: unknown planted bug; sim/mutants/table_*.go have the names")
 		return 2
 	}
-	flags := []string{fmt.Sprint("-seeds=", *seeds), fmt.Sprint("-first=", *first), fmt.Sprint("-plain=", *plain)}
 	if *shrinks {
-		return shrinkMutants(list, *jobs, flags)
+		return shrinkMutants(list, *jobs, batch{first: *first, seeds: *seeds, plain: *plain})
 	}
+	s := search{batch: batch{first: *first, seeds: *seeds, plain: *plain}, jobs: *jobs, run: searchInChild}
+	if !*plain && !*few && !*fresh && *first == 1 {
+		s.earlier = loadFinds()
+	}
+	return printFinds(s, list, *verbose)
+}
+
+// printFinds prints each result when it arrives, and then a summary. printFinds returns the exit code.
+func printFinds(s search, list []mutants.Mutant, verbose bool) int {
 	start := time.Now()
-	fmt.Printf("%-22s %-38s %8s %11s %7s\n", "MUTANT", "CAUGHT BY", "IN", "SIMULATED", "WALL")
-	caught, soon := 0, 0
-	for r := range searchAll(list, *jobs, flags) {
-		by := r.By
+	fmt.Printf("%7s %-26s %-38s %9s %11s %7s\n", "", "MUTANT", "CAUGHT BY", "IN", "SIMULATED", "WALL")
+	var finds []mutants.Find
+	var missed []string
+	soon := 0
+	for r := range s.results(list) {
+		finds = append(finds, r)
+		by, in := r.By, "a story"
 		if !r.OK {
-			by = "MISSED " + by
-		} else {
-			caught++
-		}
-		if r.OK && r.Simulated <= 1000*time.Second {
+			by, missed = "MISSED", append(missed, r.Name)
+		} else if r.Simulated <= 1000*time.Second {
 			soon++
 		}
-		in := "a story"
 		if r.Seeds > 0 {
 			in = fmt.Sprintf("%d seeds", r.Seeds)
 		}
-		fmt.Printf("%-22s %-38s %8s %10.0fs %6.1fs\n", r.Name, by, in, r.Simulated.Seconds(), r.Wall.Seconds())
-		if *verbose || !r.OK && r.Text != "" {
-			fmt.Println(r.Text)
+		fmt.Printf("%3d/%-3d %-26s %-38s %9s %10.0fs %6.1fs\n", len(finds), len(list), r.Name, by, in, r.Simulated.Seconds(), r.Wall.Seconds())
+		if r.By != "" && (verbose || !r.OK) {
+			fmt.Printf("seed %d: %s: %s\n", r.Seed, r.By, r.Text)
+		}
+		if s.earlier != nil && r.OK && r.Seeds > 1 {
+			saveFind(r)
 		}
 	}
-	fmt.Printf("%d caught, %d missed; %d within 1,000 simulated seconds; %.0f s\n", caught, len(list)-caught, soon, time.Since(start).Seconds())
-	if !*plain && len(list) >= enoughMutants && 10*soon < 9*len(list) {
-		fmt.Println("TOO SLOW: 90% should be found within 1,000 simulated seconds")
-		return 1
+	slices.SortFunc(finds, func(a, b mutants.Find) int { return cmp.Compare(b.Wall, a.Wall) })
+	fmt.Print("slowest:")
+	for _, r := range finds[:min(5, len(finds))] {
+		fmt.Printf(" %s (%.0f s)", r.Name, r.Wall.Seconds())
 	}
-	return min(len(list)-caught, 1)
+	fmt.Printf("\n%d caught, %d missed; %d within 1,000 simulated seconds; %.0f s\n", len(list)-len(missed), len(missed), soon, time.Since(start).Seconds())
+	switch {
+	case len(missed) > 0:
+		fmt.Println("MISSED:", strings.Join(missed, " "))
+	case !s.plain && len(list) >= enoughMutants && 10*soon < 9*len(list):
+		fmt.Println("TOO SLOW: 90% should be found within 1,000 simulated seconds")
+	default:
+		return 0
+	}
+	return 1
 }
 
 // enoughMutants is the smallest sample for which the share of quickly found bugs is checked.
 const enoughMutants = 50
 
-// searchAll searches for several bugs in parallel, and yields the results in the order of the list.
-func searchAll(list []mutants.Mutant, jobs int, flags []string) func(yield func(mutants.Find) bool) {
-	found := make([]chan mutants.Find, len(list))
-	turn := make(chan struct{}, jobs)
-	for i := range found {
-		found[i] = make(chan mutants.Find, 1)
-	}
-	go func() {
-		for i, m := range list {
-			turn <- struct{}{}
-			go func() {
-				found[i] <- searchInChild(m.Name, flags)
-				<-turn
-			}()
-		}
-	}()
-	return func(yield func(mutants.Find) bool) {
-		for _, c := range found {
-			if !yield(<-c) {
-				return
-			}
-		}
-	}
-}
-
 // searchInChild searches for one bug in a child process. A World needs a process to itself, and the
 // bug may crash it.
-func searchInChild(name string, flags []string) mutants.Find {
+func searchInChild(name string, b batch) mutants.Find {
 	r := mutants.Find{Name: name}
 	self, err := os.Executable()
 	if err == nil {
 		var out []byte
-		cmd := exec.Command(self, slices.Concat([]string{"mutant"}, flags, []string{name})...)
-		cmd.Stderr = os.Stderr
+		cmd := exec.Command(self, "mutant", fmt.Sprint("-seeds=", b.seeds), fmt.Sprint("-first=", b.first), fmt.Sprint("-plain=", b.plain), name)
+		cmd.Stderr, cmd.Env = os.Stderr, append(os.Environ(), "GOMAXPROCS=1") // the other cores have searches of their own
 		if out, err = cmd.Output(); err == nil {
 			err = json.Unmarshal(out, &r)
 		}
 	}
 	if err != nil {
-		r.By, r.Text = "its process ended", err.Error()
+		r.By, r.Text = processEnded, err.Error()
 	}
 	return r
 }

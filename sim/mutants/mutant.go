@@ -36,7 +36,7 @@ type Find struct {
 	// OK reports whether By is in Mutant.Caught.
 	OK        bool
 	Seeds     int    // how many were run; 0 for a story
-	Seed      uint64 // the last of them
+	Seed      uint64 // the seed that broke By
 	Simulated time.Duration
 	Wall      time.Duration
 }
@@ -90,7 +90,7 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 		if r.Failure == nil {
 			return false
 		}
-		f.By, f.Text = r.Failure.Promise, r.Failure.Text
+		f.By, f.Text, f.Seed = r.Failure.Promise, r.Failure.Text, r.Seed
 		f.OK = slices.Contains(m.Caught, f.By)
 		return f.OK // after another checker's failure, keep searching
 	}
@@ -98,12 +98,12 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 		take(m.RunStory(true))
 	}
 	for n := 1; m.Story == nil && n <= seeds; n++ {
-		f.Seeds, f.Seed = n, first+uint64(n)-1
+		f.Seeds = n
 		run := sim.Run
 		if m.Twice {
 			run = sim.RunTwice
 		}
-		if take(run(m.World(f.Seed, true))) {
+		if take(run(m.World(first+uint64(n)-1, true))) {
 			break
 		}
 	}

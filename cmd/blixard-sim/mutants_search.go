@@ -1,0 +1,136 @@
+package main
+
+import (
+	"encoding/json"
+	"iter"
+	"os"
+	"path/filepath"
+
+	"github.com/blixard/blixard/sim/mutants"
+)
+
+const (
+	// seedsPerTurn is the number of seeds after which a bug waits for all others.
+	seedsPerTurn = 10
+	// processEnded is Find.By if a bug has crashed the search.
+	processEnded = "its process ended"
+)
+
+// A batch is a range of seeds. With plain, the stories and worlds for single bugs are not used.
+type batch struct {
+	first uint64
+	seeds int
+	plain bool
+}
+
+// A search looks for several bugs in a batch of seeds.
+type search struct {
+	batch
+	jobs    int
+	earlier map[string]mutants.Find // by name: results of an earlier search, whose seeds run first
+	run     func(name string, b batch) mutants.Find
+}
+
+// A turn is a part of the search for one bug.
+type turn struct {
+	name string
+	batch
+	isRepeat bool // of the seed in search.earlier
+	result   mutants.Find
+}
+
+// turns returns all parts of the search, in their order.
+func (s search) turns(list []mutants.Mutant) (turns []turn) {
+	for _, m := range list {
+		if f, ok := s.earlier[m.Name]; ok && m.Story == nil && f.Seed < s.first+uint64(s.seeds) {
+			turns = append(turns, turn{name: m.Name, batch: batch{first: f.Seed, seeds: 1}, isRepeat: true})
+		}
+	}
+	for n := 0; n == 0 || n < s.seeds; n += seedsPerTurn {
+		for _, m := range list {
+			if n == 0 || m.Story == nil || s.plain {
+				turns = append(turns, turn{name: m.Name, batch: batch{s.first + uint64(n), min(seedsPerTurn, s.seeds-n), s.plain}})
+			}
+		}
+	}
+	return turns
+}
+
+// results yields the result for each bug as soon as it is known. The last bugs use all processes.
+func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
+	return func(yield func(mutants.Find) bool) {
+		queue, left, sums := s.turns(list), map[string]int{}, map[string]mutants.Find{}
+		for _, t := range queue {
+			left[t.name]++
+		}
+		ended := make(chan turn, s.jobs)
+		for running := 0; running > 0 || len(queue) > 0; {
+			if running < s.jobs && len(queue) > 0 {
+				t := queue[0]
+				if queue = queue[1:]; left[t.name] > 0 {
+					running++
+					go func() {
+						t.result = s.run(t.name, t.batch)
+						ended <- t
+					}()
+				}
+				continue
+			}
+			t := <-ended
+			if running--; left[t.name] == 0 {
+				continue
+			}
+			sum := s.addTurn(sums[t.name], t)
+			sums[t.name] = sum
+			if left[t.name]--; sum.OK || sum.By == processEnded {
+				left[t.name] = 0
+			}
+			if left[t.name] == 0 && !yield(sum) {
+				return
+			}
+		}
+	}
+}
+
+// addTurn returns the result for a bug after one more turn. A repeated seed counts as much as the search that found it.
+func (s search) addTurn(sum mutants.Find, t turn) mutants.Find {
+	r := t.result
+	switch {
+	case !t.isRepeat:
+		sum.Seeds, sum.Simulated = sum.Seeds+r.Seeds, sum.Simulated+r.Simulated
+	case r.OK:
+		sum.Seeds, sum.Simulated = s.earlier[t.name].Seeds, s.earlier[t.name].Simulated
+	}
+	if sum.Name, sum.Wall = t.name, sum.Wall+r.Wall; r.By != "" {
+		sum.OK, sum.By, sum.Text, sum.Seed = r.OK, r.By, r.Text, r.Seed
+	}
+	return sum
+}
+
+// findsDir returns the directory with a file for each bug that was found.
+func findsDir() string {
+	dir, err := os.UserCacheDir()
+	if err != nil {
+		dir = os.TempDir()
+	}
+	return filepath.Join(dir, "blixard", "mutants")
+}
+
+// loadFinds returns the results that saveFind has stored, by name.
+func loadFinds() map[string]mutants.Find {
+	finds := map[string]mutants.Find{}
+	for _, m := range mutants.All {
+		var f mutants.Find
+		if b, err := os.ReadFile(filepath.Join(findsDir(), m.Name)); err == nil && json.Unmarshal(b, &f) == nil {
+			finds[m.Name] = f
+		}
+	}
+	return finds
+}
+
+// saveFind stores a result. An error only makes the next search slower.
+func saveFind(f mutants.Find) {
+	if b, err := json.Marshal(f); err == nil && os.MkdirAll(findsDir(), 0o755) == nil {
+		_ = os.WriteFile(filepath.Join(findsDir(), f.Name), b, 0o644)
+	}
+}

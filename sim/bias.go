@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/vmm"
@@ -69,6 +70,15 @@ func ShortLog(c *Config) {
 	busy(c)
 	c.KeepEntries = 5
 	c.Servers = 3
+}
+
+// SmallLimits lowers most limits of package retention so far that a short run reaches them.
+func SmallLimits(c *Config) {
+	r := chance.Stream(c.Seed, "limits")
+	c.Mix.Limits = retention.Limits{
+		Answers: chance.Pick(r, 0, 20, 60), Removals: chance.Pick(r, 0, 1, 3, 10), EventBytes: chance.Pick(r, 0, 500, 5000),
+		EventAge: uint64(chance.Pick(r, 0, 20*time.Second)), PerEntry: chance.Pick(r, 0, 2, 4), Repairs: chance.Pick(r, 0, 1, 2),
+	}
 }
 
 // LargeSpecs restarts servers while a few VMs have large specs.

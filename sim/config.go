@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -78,6 +79,7 @@ type Mix struct {
 	world.Rates
 	client.Workload
 	fault.Schedule
+	retention.Limits
 
 	// Safety is the length of the phase with faults.
 	Safety time.Duration

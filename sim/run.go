@@ -4,6 +4,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
@@ -29,6 +30,7 @@ type Simulation struct {
 // New returns a simulation whose machines are off. The caller must close the simulation.
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
+	retention.Override(cfg.Mix.Limits)
 	w := world.New(cfg.world())
 	mirrors.Attach(w)
 	clients := client.NewPool(w, &cfg.Mix.Workload)
@@ -36,6 +38,12 @@ func New(cfg Config) *Simulation {
 		World: w, Clients: clients, config: cfg,
 		Faults: fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script), Checkers: check.New(w, clients, cfg.Patience),
 	}
+}
+
+// Close restores the global state, so that another simulation can be created.
+func (s *Simulation) Close() {
+	s.World.Close()
+	retention.Override(retention.Limits{})
 }
 
 // Run runs a simulation through its phases, and returns its result.

@@ -22,6 +22,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
 	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile, "lean": leanProfile,
+	"limited": limitedProfile,
 }
 
 const standardProfile = "swarm"
@@ -218,6 +219,14 @@ func leanProfile(seed uint64) Config {
 		c = restoringProfile(seed)
 	}
 	c.Profile, c.Servers, c.Hosts = "lean", 1, min(max(c.Hosts+c.Servers-1, 2), 4)
+	return c
+}
+
+// limitedProfile is a swarm with small limits.
+func limitedProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "limited"
+	SmallLimits(&c)
 	return c
 }
 

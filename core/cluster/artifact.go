@@ -141,7 +141,7 @@ func (tx *tx) collectGarbage() *logv1.Response {
 	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {
 		tx.endSession(p)
 	}
-	for range placePerEntry {
+	for range tx.retention.PerEntry {
 		if !tx.artifactDue(tx.meta.LoggedTime) {
 			return nil
 		}

@@ -19,9 +19,6 @@ import (
 // VMs follow their copies. Each entry ends with that for the volumes that it has touched. The leader proposes a
 // RepairCopiesOp for steps that time or other hosts have made due.
 
-// maxRepairs limits the volumes of one RepairCopiesOp.
-const maxRepairs = 64
-
 func copySite(s *State) copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
@@ -90,7 +87,7 @@ func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 				op.Volumes = append(op.Volumes, name)
 			}
 		}
-		return len(op.Volumes) < maxRepairs
+		return len(op.Volumes) < s.retention.Repairs
 	})
 	if len(op.Volumes) == 0 {
 		return nil

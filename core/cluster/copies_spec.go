@@ -278,7 +278,7 @@ func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
 // mayHaveKeptDisks reports whether a VM was deleted with keep_disks, or its tombstone may have expired.
 func mayHaveKeptDisks(s *State, uid string) bool {
 	kept, isKnown := s.idx.DeletedVMs.Get(uid)
-	return kept || !isKnown && s.tombstoneCount >= s.retention.removals
+	return kept || !isKnown && s.tombstoneCount >= s.retention.Removals
 }
 
 // leaveVolumesBehind drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then

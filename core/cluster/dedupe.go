@@ -23,10 +23,6 @@ import (
 // Refusals are remembered, too: a late copy of a refused request is not executed,
 // and its client may send the request again with a new id.
 
-// maxRemembered bounds the remembered answers of all users together. Beyond it,
-// the user with the most of them loses the oldest.
-const maxRemembered = 200_000
-
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
 const answerBytes = 1 << 10
 
@@ -88,7 +84,7 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	tx.putRecord(key, d)
 }
 
-// expireAnswers drops a few answers that are older than the window, and all that exceed maxRemembered.
+// expireAnswers drops a few answers that are older than the window, and all that exceed their limit.
 func (tx *tx) expireAnswers() {
 	window := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * 1e6
 	for i := 0; ; i++ {
@@ -98,7 +94,7 @@ func (tx *tx) expireAnswers() {
 			return
 		case i < 16 && loggedAt(age)+window < tx.meta.LoggedTime:
 			tx.forgetAnswer(key, true)
-		case tx.answerCount > tx.retention.answers:
+		case tx.answerCount > tx.retention.Answers:
 			tx.forgetAnswer(tx.oldestOfBusiest(), false)
 		default:
 			return

@@ -103,14 +103,14 @@ func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	d := newDriver()
 	d.bootHost(FirstID)
-	wantEqual(t, d.retention.answers, maxRemembered)
-	d.retention.answers = 40
+	wantEqual(t, d.retention.Answers, 200_000)
+	d.retention.Answers = 40
 	quiet := idOf(d.Revision(), 1)
 	d.requestAs("quiet", quiet, createOp("a", 64, 1))
 	busy := idOf(d.Revision(), 2)
 	d.requestAs("busy", busy, createOp("b", 64, 1))
 	refused := &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "none"}}}
-	for i := range d.retention.answers {
+	for i := range d.retention.Answers {
 		d.now -= 1e9 - 1 // all within the window
 		d.requestAs("busy", idOf(d.Revision(), i+10), refused)
 	}
@@ -120,7 +120,7 @@ func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	if code := d.requestAs("busy", busy, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a retry of the busy user's first request got %v", code)
 	}
-	if n := d.idx.AnswersByAge.Len(); n > d.retention.answers+2 {
+	if n := d.idx.AnswersByAge.Len(); n > d.retention.Answers+2 {
 		t.Errorf("%d answers are remembered", n)
 	}
 }
@@ -217,7 +217,7 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 		cmd := &logv1.Command{Principal: "ann", RequestId: idOf(c.revision, 1)}
 		s.apply(cmd)
 		if s.index = 209; c.evicted {
-			s.retention.answers = 0
+			s.retention.Answers = 0
 		} else {
 			s.now += dedupeWindow
 		}
@@ -242,7 +242,7 @@ func TestFloorNeverFalls(t *testing.T) {
 
 func TestBusiestUserLosesExactlyTheOldestAnswer(t *testing.T) {
 	f := newFixture(t)
-	f.retention.answers = 5
+	f.retention.Answers = 5
 	var sent []*logv1.Command
 	for i, user := range []string{"ann", "cy", "bob", "cy", "bob", "bob"} {
 		sent = append(sent, &logv1.Command{Principal: user, RequestId: idOf(f.index, i)})
@@ -266,7 +266,7 @@ func TestOneEntryDropsAllAnswersAboveTheLimit(t *testing.T) {
 	for i := range 100 {
 		f.apply(&logv1.Command{Principal: "ann", RequestId: idOf(f.index, i)})
 	}
-	f.retention.answers = 5
+	f.retention.Answers = 5
 	f.apply(&logv1.PlaceOp{})
 	wantEqual(t, f.answerCount, 5)
 }

@@ -4,15 +4,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// retention limits the answers that the state keeps for retries, and the removals and events that it
-// keeps for watchers.
-type retention struct {
-	answers    int
-	removals   int
-	eventBytes int
-	eventAge   uint64 // nanoseconds of logged time
-}
-
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
 func (tx *tx) addEvent(kind, vm, node, message string) {
 	subject := tx.VM(vm)
@@ -44,7 +35,7 @@ func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
 func (tx *tx) dropOldestEvent() (dropped bool) {
 	key, floor := "", uint64(0)
 	tx.records.Ascend(eventPrefix, func(k string, r record) bool {
-		if old := r.msg.(*logv1.Event); tx.eventBytes > tx.retention.eventBytes || old.LoggedTime+tx.retention.eventAge < tx.meta.LoggedTime {
+		if old := r.msg.(*logv1.Event); tx.eventBytes > tx.retention.EventBytes || old.LoggedTime+tx.retention.EventAge < tx.meta.LoggedTime {
 			key, floor = k, old.Index
 		}
 		return false

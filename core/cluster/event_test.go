@@ -44,11 +44,11 @@ func TestEventExpiresJustAfterAWeek(t *testing.T) {
 
 func TestOldestEventsGiveWayToNewOnes(t *testing.T) {
 	s := newSite(t)
-	wantEqual(t, s.retention.eventBytes, 8<<20) // docs/security.md
+	wantEqual(t, s.retention.EventBytes, 8<<20) // docs/security.md
 	before := s.eventBytes
 	s.addVolume("v1", 5, "")
 	old := s.eventsAfter(0)
-	s.retention.eventBytes = 2*s.eventBytes - before // exactly one more such event fits
+	s.retention.EventBytes = 2*s.eventBytes - before // exactly one more such event fits
 	s.addVolume("v2", 5, "")
 	wantList(t, s.eventsAfter(0)[:len(old)], old...)
 	s.addVolume(strings.Repeat("v", 60), 5, "")

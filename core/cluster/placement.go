@@ -437,10 +437,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// placePerEntry bounds how many waiting VMs one entry looks at.
-const placePerEntry = 128
-
-// placePending tries to place waiting VMs, if retryPending has asked for that. After placePerEntry
+// placePending tries to place waiting VMs, if retryPending has asked for that. After Limits.PerEntry
 // VMs it continues in the next entry, which the leader proposes if necessary.
 func (tx *tx) placePending() {
 	if !tx.meta.PlaceMore {
@@ -454,13 +451,13 @@ func (tx *tx) placePending() {
 		}
 		names = append(names, name)
 		tx.meta.PlaceAfter = []byte(k)
-		return len(names) < placePerEntry
+		return len(names) < tx.retention.PerEntry
 	})
 	var none []schedule.Need // needs that no host satisfies; capacity only shrinks in this loop
 	for _, name := range names {
 		none = tx.placeWaiting(tx.VM(name), none)
 	}
-	if len(names) < placePerEntry {
+	if len(names) < tx.retention.PerEntry {
 		tx.meta.PlaceMore, tx.meta.PlaceAfter, tx.meta.PlaceAgain = tx.meta.PlaceAgain, nil, false
 	}
 }

@@ -12,6 +12,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+var placePerEntry = New().retention.PerEntry
+
 // The status of a VM that no host can run names the obstacles, and follows changes of the hosts.
 func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 	d := newNetworkCluster("10.1.0.0/24")

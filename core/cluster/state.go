@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/hostindex"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -35,7 +36,7 @@ type State struct {
 	resourceBytes  int // the sum of record.bytes
 	answerCount    int // the sum of idx.AnswerCounts
 	tombstoneCount int
-	retention      retention
+	retention      retention.Limits
 	serversVersion uint64
 
 	// dirty lists the changes since the last call of Changes, oldest first. A frozen state tracks none.
@@ -96,7 +97,7 @@ func New() *State {
 	return &State{
 		records:      &sorted.Map[string, record]{},
 		meta:         &logv1.Meta{},
-		retention:    retention{answers: maxRemembered, removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
+		retention:    retention.Current(),
 		trackChanges: true,
 	}
 }

@@ -78,7 +78,7 @@ func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) [
 func (tx *tx) addTombstone(r *logv1.Removed) {
 	r.Revision = tx.index
 	tx.putRecord(removedPrefix+sortKey(tx.index)+r.Uid+"/"+r.Name, r)
-	if tx.tombstoneCount <= tx.retention.removals {
+	if tx.tombstoneCount <= tx.retention.Removals {
 		return
 	}
 	oldest := ""

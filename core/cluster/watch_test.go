@@ -110,12 +110,12 @@ func TestSinceReportsGaps(t *testing.T) {
 	if n, ok := d.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
 		t.Fatal(n, ok)
 	}
-	d.retention = retention{answers: maxRemembered, removals: 100, eventBytes: 2000, eventAge: 1 << 62}
-	for range d.retention.removals {
+	d.retention.Removals, d.retention.EventBytes, d.retention.EventAge = 100, 2000, 1<<62
+	for range d.retention.Removals {
 		create("b")
 		remove("b")
 	}
-	if d.tombstoneCount != d.retention.removals {
+	if d.tombstoneCount != d.retention.Removals {
 		t.Fatalf("%d removals are kept", d.tombstoneCount)
 	}
 	if _, ok := d.Since(w.revision, false); ok {
@@ -127,7 +127,7 @@ func TestSinceReportsGaps(t *testing.T) {
 	if _, ok := d.Since(d.meta.RemovedFloor, true); ok {
 		t.Fatal("events were forgotten, and nobody says so")
 	}
-	if n, ok := d.Since(0, true); !ok || len(n.Events) == 0 || d.eventBytes > d.retention.eventBytes || len(n.Removed) != 0 {
+	if n, ok := d.Since(0, true); !ok || len(n.Events) == 0 || d.eventBytes > d.retention.EventBytes || len(n.Removed) != 0 {
 		t.Fatal("who begins is told all there is", len(n.Events), len(n.Removed), ok)
 	}
 }
@@ -235,7 +235,7 @@ func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
 
 func TestSinceResumesFromItsFloors(t *testing.T) {
 	s := newSite(t)
-	s.retention.removals = 2
+	s.retention.Removals = 2
 	var removed []*logv1.Removed
 	for range 3 {
 		uid := s.addVolume("data", 5, "").Uid

@@ -128,8 +128,11 @@ func isIDExpired(r *core.Reply) bool {
 
 // checkExpired checks that an expired id has an old revision, or one of an earlier generation.
 // Clocks must not matter. The exception is a user who has sent a future revision, whose ids may
-// expire early.
+// expire early. An id may also expire if too many answers have displaced one of its user.
 func (c *client) checkExpired() {
+	if c.pool.answers.displaced[c.userName()] > c.revision {
+		return
+	}
 	if t := c.revisionTime; !c.pool.ahead[c.userName()] && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
 		c.w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
 			c.op, c.revision, time.Duration(c.w.Now-t.since))

@@ -34,6 +34,7 @@ type Pool struct {
 	operators map[*world.Machine]*Operator
 	known     knownVMs
 	secrets   secrets
+	answers   answers
 	ahead     map[string]bool // users who have sent a revision that the cluster had not reached
 }
 
@@ -63,6 +64,7 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 		w: w, Workload: mix, RemovedAsLost: map[uint64]bool{}, WronglyOff: map[uint64]bool{},
 		operators: map[*world.Machine]*Operator{}, known: newKnownVMs(), ahead: map[string]bool{},
 	}
+	p.answers.follow(w)
 	p.admin = p.newClient(false)
 	for _, m := range w.Machines {
 		p.operators[m] = &Operator{client: p.namedClient(-m.Index, m.Name+"/keeper"), m: m}

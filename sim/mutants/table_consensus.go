@@ -16,6 +16,14 @@ var consensusBugs = []Mutant{
 		Name: "WatchForgets", What: "what was removed is not remembered for those who watch",
 		Caught: []string{watched},
 	},
+	{
+		Name: "RemovalsDroppedSilently", What: "a watch continues although the state has dropped some of its deletions",
+		Caught: []string{watched, atRest}, Harder: sim.SmallLimits,
+	},
+	{
+		Name: "EventsDroppedSilently", What: "a watch continues although the state has dropped some of its events",
+		Caught: []string{watched}, Harder: sim.SmallLimits,
+	},
 	// The disk, and Raft's use of it.
 	{
 		Name: "AnswersBeforeSync", What: "what claims that entries are durable leaves before they are",

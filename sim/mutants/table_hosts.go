@@ -95,6 +95,11 @@ var hostBugs = []Mutant{
 		Caught: []string{atRest, quorum}, Harder: sim.Crowded,
 	},
 	{
+		Name: "PlacementEndsWithEntry", What: "a pass over the waiting VMs ends at the limit of its first entry",
+		Caught: []string{atRest, quorum, inTurn, "an explanation agrees with the scheduler"},
+		Harder: func(c *sim.Config) { sim.Crowded(c); c.Mix.PerEntry = 2 },
+	},
+	{
 		Name: "MapOrder", What: "peers hear of a death in the order of a map",
 		Caught: []string{repeatable}, Harder: sim.Crashes, Twice: true, Few: true,
 	},

@@ -4,6 +4,7 @@ package watcher
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -31,6 +32,8 @@ type watcher struct {
 	others          map[string]uint64    // revisions of volumes, networks, snapshots and images, by kind and uid
 	waiting         uint64               // the open attempt, or 0
 	needsQuorum     bool                 // the next read must be linearizable
+	events          []uint64             // the index of each event in the log after eventsAfter
+	eventsAfter     uint64
 }
 
 // watchedVM is the watcher's copy of a VM.
@@ -47,7 +50,40 @@ const watchTimeout = 4 * time.Second
 func Start(w *world.World, onCheck func()) {
 	x := &watcher{w: w, onCheck: onCheck, rand: w.Stream("watcher")}
 	x.resetCopy()
+	x.followEvents()
 	x.schedulePoll(0)
+}
+
+// followEvents records the events of the log, also those that the state drops in the same entry.
+func (x *watcher) followEvents() {
+	x.eventsAfter = x.w.Newest.Index
+	world.Observe(x.w, func(e world.StateLoaded) {
+		if e.Gap {
+			x.events, x.eventsAfter = nil, e.State.Revision()
+		}
+	})
+	world.Observe(x.w, func(e world.EntryApplied) {
+		for i := range e.Changes {
+			if _, ok := e.Changes[i].Record.(*logv1.Event); ok {
+				x.events = append(x.events, e.Changes[i].Index)
+			}
+		}
+	})
+}
+
+// checkEvents checks that a watch of events gets all since the watcher's revision, or is refused.
+func (x *watcher) checkEvents(v *cluster.State) {
+	if x.watchedRevision == 0 || x.watchedRevision < x.eventsAfter || v.Meta().Generation != x.w.Generation {
+		return
+	}
+	first, _ := slices.BinarySearch(x.events, x.watchedRevision+1)
+	end, _ := slices.BinarySearch(x.events, v.Revision()+1)
+	if news, ok := v.Since(x.watchedRevision, true); !ok {
+		x.w.CountEvent("EventsCompacted")
+	} else if len(news.Events) != end-first {
+		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: the watch has %d of %d events",
+			x.watchedRevision, v.Revision(), len(news.Events), end-first)
+	}
 }
 
 func (x *watcher) resetCopy() {
@@ -111,6 +147,7 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	if v.Revision() <= x.watchedRevision {
 		return
 	}
+	x.checkEvents(v)
 	news, ok := v.Since(x.watchedRevision, false)
 	if !ok {
 		x.w.CountEvent("Compacted")

@@ -20,6 +20,7 @@ func soakCommand(args []string) int {
 	f := flag.NewFlagSet("soak", flag.ContinueOnError)
 	seeds := f.Uint64("seeds", 100, "number of seeds")
 	hours := f.Float64("hours", 0, "run for this many hours, and continue after a failure")
+	keepGoing := f.Bool("keep-going", false, "continue after a failure")
 	which := worldFlags(f)
 	f.Uint64Var(&which.seed, "first", 1, "first seed")
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
@@ -32,8 +33,11 @@ func soakCommand(args []string) int {
 	start, shown := time.Now(), time.Now()
 	p := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
 	most := 1
+	if *keepGoing || *hours > 0 {
+		most = maxFailures
+	}
 	if *hours > 0 {
-		p.seeds, most = 1<<40, maxFailures
+		p.seeds = 1 << 40
 		p.flags = append(p.flags, "-within="+time.Duration(*hours*float64(time.Hour)).String())
 	}
 	t := newTotal()

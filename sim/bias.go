@@ -136,6 +136,13 @@ func Disasters(c *Config) {
 	c.Mix.CopyLate = 0.2
 }
 
+// Resuming loses all servers in the middle of the run. Clients, intruders and faults continue in the restored cluster.
+func Resuming(c *Config) {
+	m := c.Mix
+	m.Disaster, m.Quorum, m.Intruders = 1+c.Seed%1000, 0, true
+	m.Safety, m.Afterwards = min(m.Safety, time.Minute), time.Minute
+}
+
 // QuickConvergence shortens the time in which a healed world must come to rest.
 func QuickConvergence(c *Config) { c.Settings.LongLeaseMs = 20_000 }
 

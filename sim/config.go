@@ -85,6 +85,8 @@ type Mix struct {
 	Safety time.Duration
 	// Disaster, if not 0, is the seed for a loss of all servers after healing, followed by a restore.
 	Disaster uint64
+	// Afterwards, if not 0, is the length of a second phase with faults, in the restored cluster.
+	Afterwards time.Duration
 	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
 	Quorum uint64
 	// Drill, if set, names the drill that ends the run: see package sim/drill.

@@ -87,3 +87,19 @@ func (s *Simulation) runDisaster(draw uint64, withLosses bool) {
 		}
 	}
 }
+
+// resumeFaults runs clients and faults in a restored cluster, and heals the world again. The phase begins when the
+// operators have ended the restore. The VMs of the backup may still wait then.
+func (s *Simulation) resumeFaults(length time.Duration) {
+	if !s.RunUntil(10*time.Minute, s.Clients.IsIdle) || s.IsOver() {
+		return
+	}
+	s.Phase = world.Safety
+	s.TraceText(nil, "faults begin again")
+	s.CountEvent("Resumed")
+	s.Clients.Resume()
+	s.Faults.Resume()
+	if s.RunFor(length); !s.IsOver() {
+		s.Faults.Heal()
+	}
+}

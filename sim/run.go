@@ -65,6 +65,9 @@ func (s *Simulation) Run() {
 		return
 	}
 	s.Clients.CreateInitialVMs()
+	if s.config.Mix.Afterwards != 0 {
+		s.Clients.CreateUnusedInvitation()
+	}
 	if s.runSafetyPhase(); s.IsOver() {
 		return
 	}
@@ -81,6 +84,9 @@ func (s *Simulation) Run() {
 		if s.Clients.HasArchives() {
 			s.RunUntil(2*time.Minute, s.isFormed)
 			s.Clients.UploadArchives()
+		}
+		if mix.Afterwards != 0 && s.Generation > 1 {
+			s.resumeFaults(mix.Afterwards)
 		}
 	}
 	s.Checkers.CheckEnd()

@@ -22,7 +22,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
 	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile, "lean": leanProfile,
-	"limited": limitedProfile,
+	"limited": limitedProfile, "resuming": resumingProfile,
 }
 
 const standardProfile = "swarm"
@@ -208,6 +208,14 @@ func votingProfile(seed uint64) Config {
 func restoringProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile, c.Mix.Disaster = "restoring", 1+seed%1000
+	return c
+}
+
+// resumingProfile is a swarm with a restore in the middle of each run.
+func resumingProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "resuming"
+	Resuming(&c)
 	return c
 }
 

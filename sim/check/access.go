@@ -23,6 +23,8 @@ type accessChecker struct {
 	roles    map[string]logv1.Role     // by name
 	// evicted is the server that was evicted last, in the entry evictedAt.
 	evicted, evictedAt uint64
+	// isFromBackup is set until the first state of a restored cluster, which must not replace the model.
+	isFromBackup bool
 }
 
 const (
@@ -37,7 +39,17 @@ func (ck *accessChecker) subscribe(w *env) {
 	on(w, func(e world.RequestAccepted) { ck.onRequest(e.Command) })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon.Machine, &e.Output) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
-	onGap(w, ck.loadState)
+	on(w, func(world.RestoreBegun) { // docs/backup.md: no invitation survives a restore
+		ck.loadState(w.Backup)
+		maps.DeleteFunc(ck.tokens, func(_ string, t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
+		ck.isFromBackup = true
+	})
+	onGap(w, func(v *cluster.State) {
+		if !ck.isFromBackup {
+			ck.loadState(v)
+		}
+		ck.isFromBackup = false
+	})
 }
 
 func (ck *accessChecker) onRequest(cmd *logv1.Command) {

@@ -17,6 +17,7 @@ type secrets struct {
 	tokens []*logv1.Token // as the admin has requested them
 	keys   []string       // with which a login has succeeded
 	spent  string         // the newest invitation with which a machine has joined
+	unused string         // an invitation that intruders learn only after a restore
 }
 
 func accessOperation(cmd *logv1.Command) *Operation {
@@ -41,6 +42,13 @@ func (o *Operator) inviteAs(role logv1.NodeRole, then func(hash string)) {
 		}
 		then(token.Hash)
 	})
+}
+
+// CreateUnusedInvitation creates an invitation that is still open in a later backup.
+func (p *Pool) CreateUnusedInvitation() {
+	p.secrets.unused = p.w.UniqueName("token")
+	token := &logv1.CreateTokenOp{Hash: p.secrets.unused, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 3_600_000}
+	p.Do(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}))
 }
 
 // UserNames are the users that are invited, changed and removed.

@@ -36,6 +36,8 @@ type Pool struct {
 	secrets   secrets
 	answers   answers
 	ahead     map[string]bool // users who have sent a revision that the cluster had not reached
+
+	isCleaning bool
 }
 
 // The events of clients.
@@ -73,6 +75,8 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 	world.Observe(w, func(world.ClusterLost) { p.forgetCluster() })
 	world.Observe(w, func(world.RestoreBegun) {
 		p.LongestOwnLeaseMs = max(p.LongestOwnLeaseMs, w.Backup.Settings().MaxVmLeaseMs)
+		// Intruders try the newest tokens, and only those in the backup can still work.
+		p.secrets.tokens = slices.DeleteFunc(p.secrets.tokens, func(t *logv1.Token) bool { return t.Id > w.Backup.Revision() })
 	})
 	world.Observe(w, func(world.ClusterRestored) { p.recordBackup() })
 	return p
@@ -104,12 +108,7 @@ func (p *Pool) Start() {
 	if p.Workload.Files > 0 {
 		p.startClient((*client).useVolumes)
 	}
-	if p.Workload.Sessions {
-		p.namedClient(-len(p.w.Machines)-2000, "errands").runSessions()
-	}
-	if p.Workload.Intruders {
-		p.startIntruders()
-	}
+	p.startNamedClients()
 	for range p.Workload.Explorers {
 		p.startClient((*client).explore)
 	}
@@ -121,6 +120,26 @@ func (p *Pool) Start() {
 	}
 }
 
+// Resume continues the workload after a healing. The clients keep their revisions and credentials.
+func (p *Pool) Resume() {
+	p.secrets.spent = p.secrets.unused
+	for _, c := range p.clients {
+		if c.random {
+			c.scheduleNext()
+		}
+	}
+	p.startNamedClients()
+}
+
+func (p *Pool) startNamedClients() {
+	if p.Workload.Sessions {
+		p.namedClient(-len(p.w.Machines)-2000, "errands").runSessions()
+	}
+	if p.Workload.Intruders {
+		p.startIntruders()
+	}
+}
+
 func (p *Pool) startClient(next func(*client)) {
 	c := p.newClient(true)
 	c.next = next
@@ -129,6 +148,10 @@ func (p *Pool) startClient(next func(*client)) {
 
 // StartCleanup starts the periodic work of an operator in a healed world.
 func (p *Pool) StartCleanup() {
+	if p.isCleaning {
+		return
+	}
+	p.isCleaning = true
 	p.w.RunLater(int64(5*time.Second), p.deleteAbandoned)
 	p.w.RunLater(int64(5*time.Second), p.confirmRefusedBoots)
 }

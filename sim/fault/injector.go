@@ -69,6 +69,13 @@ func (in *Injector) Start() {
 	}
 }
 
+// Resume schedules random faults again, after a healing. The steps of a script are still scheduled.
+func (in *Injector) Resume() {
+	if in.script == nil {
+		in.scheduleRandom()
+	}
+}
+
 func (in *Injector) runStep(f Fault) {
 	if in.w.Phase != world.Safety {
 		return

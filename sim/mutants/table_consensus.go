@@ -240,6 +240,10 @@ var consensusBugs = []Mutant{
 		Caught: []string{"an evicted server does not get the new keys"}, Harder: evictions,
 	},
 	{
+		Name: "InvitationSurvivesRestore", What: "a restored cluster accepts the invitations in its backup",
+		Caught: []string{spentOnce}, Harder: sim.Resuming,
+	},
+	{
 		Name: "InvitationNotSpent", What: "an invitation stays valid after its use",
 		Caught: []string{spentOnce}, Harder: sim.Intruders,
 	},

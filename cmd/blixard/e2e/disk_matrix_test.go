@@ -136,7 +136,7 @@ var harmless = map[string]string{
 	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
 	"disk list":  "reads", "image push": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
-	"doctor": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
+	"doctor": "reads", "debug profile": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"network allow": "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",

@@ -118,7 +118,7 @@ func rejectOversized(next http.Handler) http.Handler {
 		}
 		err := apierr.Invalid("",
 			fmt.Sprintf("the request has %d bytes, and the limit is %d", r.ContentLength, maxRequest),
-			"upload kernels, initrds and disks with 'blixard image push', and use their digests in the spec")
+			"divide a batch; upload kernels, initrds and disks with 'blixard image push', and use their digests in the spec")
 		if r.Header.Get("Expect") == "" { // the client is sending, and would lose an early response
 			io.CopyN(io.Discard, r.Body, chunk.MaxDrain)
 		}

@@ -27,8 +27,9 @@ func corruptionError(format string, args ...any) error {
 func adviceFor(err error) string {
 	switch {
 	case errors.Is(err, ErrCorrupt):
-		return "the file was not changed: check the drive, move the database and its file " + walSuffix + " elsewhere, " +
-			"and let this node join again as a new one, which keeps its disks"
+		return "the file was not changed: check the drive, move the database and any file " + walSuffix + " of it elsewhere, " +
+			"reboot this machine to end its VMs, run 'blixard cluster remove --lost NODE', and let it join as a new node; " +
+			"'blixard disk list --left' then shows its disks"
 	case errors.Is(err, ErrNewer):
 		return "the file was not changed: start the newer version of blixard again"
 	case errors.Is(err, ErrOlder):

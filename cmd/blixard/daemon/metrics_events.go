@@ -56,7 +56,7 @@ func newEventMetrics() *eventMetrics {
 			long, "order", "result"),
 		boots: histogram("vm_boot_duration_seconds", "Time from the start of a VM on this host until its guest runs.", long, "hypervisor"),
 		writes: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "blixard_disk_write_duration_seconds",
-			Help:    "Duration of database transactions on this node until they are on disk.",
+			Help:    "Duration of database writes on this node until they are on disk.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}}),
 	}
 	for _, kind := range initialEventTypes {
@@ -106,5 +106,5 @@ func (c *eventMetrics) observeBoot(h logv1.Hypervisor, took time.Duration) {
 	c.boots.WithLabelValues(strings.ToLower(strings.TrimPrefix(h.String(), "HYPERVISOR_"))).Observe(took.Seconds())
 }
 
-// observeWrite records the duration of a database transaction.
+// observeWrite records the duration of a write to the database.
 func (c *eventMetrics) observeWrite(took time.Duration) { c.writes.Observe(took.Seconds()) }

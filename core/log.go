@@ -13,8 +13,9 @@ import (
 
 const (
 	// Applied state is written lazily. flushBytes limits the amount per batch, so that it does not delay
-	// the next append.
-	flushBytes = 256 << 10
+	// the next append. A batch may add flushFactor times the size of its entries, so that the state keeps up with the log.
+	flushBytes  = 256 << 10
+	flushFactor = 8
 	// Changes join a batch only after flushAfter, or once flushMany are waiting. A record that changes
 	// often or is deleted soon is then written at most once.
 	flushAfter = 100 * milli
@@ -96,9 +97,12 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 	if len(w.dirty) == 0 || now-w.dirtySince < flushAfter && len(w.dirty) < flushMany {
 		return ops
 	}
+	limit := flushBytes
+	for _, op := range ops {
+		limit += flushFactor * len(op.Value)
+	}
 	for n := len(w.dirty); ; {
 		n = w.entryEnd(n)
-		limit := flushBytes
 		if w.entryEnd(1) == n {
 			limit = math.MaxInt // the changes of an entry can't be divided
 		}

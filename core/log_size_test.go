@@ -1,11 +1,16 @@
 package core
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestLogIsCutByEntriesAndByBytes(t *testing.T) {
@@ -42,5 +47,21 @@ func TestLogIsCutByEntriesAndByBytes(t *testing.T) {
 		if !slices.Equal(starts, c.starts) {
 			t.Errorf("sizes %v: the log starts at %v, want %v", c.sizes, starts, c.starts)
 		}
+	}
+}
+
+func TestStateOnDiskKeepsUpWithLargeBatches(t *testing.T) {
+	w, index := &writer{}, uint64(0)
+	for batch := range int64(20) {
+		var ops []Op
+		for range 1000 {
+			index++
+			ops = append(ops, putOp(Log, indexKey(index), make([]byte, 800)))
+			w.addChanges(batch*second, []cluster.Change{{Index: index, Key: fmt.Sprint(index), Record: &logv1.Event{Message: strings.Repeat("x", 1500)}}})
+		}
+		w.flushState(batch*second, ops)
+	}
+	if len(w.dirty) > 2000 {
+		t.Errorf("%d changes are not written", len(w.dirty))
 	}
 }

@@ -52,3 +52,13 @@ func TestBalloonNeedsSettledGuest(t *testing.T) {
 		r.wantOrders()
 	})
 }
+
+// Seed 1156266: the cluster moved the VM, and started it again.
+func TestVMFinishesWhileAnOrderHangs(t *testing.T) {
+	r := oversizedRig(t)
+	r.Want.Spec.Restart = restartNever
+	r.wantOrders(Balloon)
+	r.endGuest(crash)
+	r.wantOrders()
+	wantEqual(t, r.Observation().Finished, true)
+}

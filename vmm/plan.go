@@ -401,6 +401,9 @@ func (u *Unit) hasLease(now int64, c Context) bool {
 
 func (u *Unit) planDown(now int64, c Context) *Action {
 	if u.isBusy() {
+		// An order for the ended guest may hang. The cluster must not move the VM meanwhile, and so start it again.
+		w := u.Want
+		u.finished = w.GetRun() && !u.shouldRemove() && w.Migration == nil && !u.MayHaveProcess() && w.RunGeneration <= u.runGeneration && !u.mayRestart()
 		return u.planCancelStart(now, c)
 	}
 	if u.Want == nil || u.shouldRemove() || !u.isCurrent() {

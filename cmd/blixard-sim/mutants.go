@@ -25,7 +25,6 @@ func searchMutants(args []string) int {
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
 	plain := f.Bool("plain", false, "use only random seeds, without the stories and worlds for single bugs")
 	few := f.Bool("few", false, "plant only the bugs that CI plants")
-	fresh := f.Bool("fresh", false, "ignore the seeds that found the bugs last time")
 	shrinks := f.Bool("shrink", false, "shrink the run that finds each bug, for at most a minute")
 	verbose := f.Bool("v", false, "print each failure")
 	if f.Parse(args) != nil {
@@ -49,9 +48,6 @@ func searchMutants(args []string) int {
 		return shrinkMutants(list, *jobs, batch{first: *first, seeds: *seeds, plain: *plain})
 	}
 	s := search{batch: batch{first: *first, seeds: *seeds, plain: *plain}, jobs: *jobs, run: searchInChild}
-	if !*plain && !*few && !*fresh && *first == 1 {
-		s.earlier = loadFinds()
-	}
 	return printFinds(s, list, *verbose)
 }
 
@@ -76,9 +72,6 @@ func printFinds(s search, list []mutants.Mutant, verbose bool) int {
 		fmt.Printf("%3d/%-3d %-26s %-38s %9s %10.0fs %6.1fs\n", len(finds), len(list), r.Name, by, in, r.Simulated.Seconds(), r.Wall.Seconds())
 		if r.By != "" && (verbose || !r.OK) {
 			fmt.Printf("seed %d: %s: %s\n", r.Seed, r.By, r.Text)
-		}
-		if s.earlier != nil && r.OK && r.Seeds > 1 {
-			saveFind(r)
 		}
 	}
 	slices.SortFunc(finds, func(a, b mutants.Find) int { return cmp.Compare(b.Wall, a.Wall) })

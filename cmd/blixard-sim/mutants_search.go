@@ -1,10 +1,7 @@
 package main
 
 import (
-	"encoding/json"
 	"iter"
-	"os"
-	"path/filepath"
 
 	"github.com/blixard/blixard/sim/mutants"
 )
@@ -26,26 +23,19 @@ type batch struct {
 // A search looks for several bugs in a batch of seeds.
 type search struct {
 	batch
-	jobs    int
-	earlier map[string]mutants.Find // by name: results of an earlier search, whose seeds run first
-	run     func(name string, b batch) mutants.Find
+	jobs int
+	run  func(name string, b batch) mutants.Find
 }
 
 // A turn is a part of the search for one bug.
 type turn struct {
 	name string
 	batch
-	isRepeat bool // of the seed in search.earlier
-	result   mutants.Find
+	result mutants.Find
 }
 
 // turns returns all parts of the search, in their order.
 func (s search) turns(list []mutants.Mutant) (turns []turn) {
-	for _, m := range list {
-		if f, ok := s.earlier[m.Name]; ok && m.Story == nil && f.Seed < s.first+uint64(s.seeds) {
-			turns = append(turns, turn{name: m.Name, batch: batch{first: f.Seed, seeds: 1}, isRepeat: true})
-		}
-	}
 	for n := 0; n == 0 || n < s.seeds; n += seedsPerTurn {
 		for _, m := range list {
 			if n == 0 || m.Story == nil || s.plain {
@@ -80,7 +70,7 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 			if running--; left[t.name] == 0 {
 				continue
 			}
-			sum := s.addTurn(sums[t.name], t)
+			sum := addTurn(sums[t.name], t)
 			sums[t.name] = sum
 			if left[t.name]--; sum.OK || sum.By == processEnded {
 				left[t.name] = 0
@@ -92,45 +82,12 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 	}
 }
 
-// addTurn returns the result for a bug after one more turn. A repeated seed counts as much as the search that found it.
-func (s search) addTurn(sum mutants.Find, t turn) mutants.Find {
+// addTurn returns the result for a bug after one more turn.
+func addTurn(sum mutants.Find, t turn) mutants.Find {
 	r := t.result
-	switch {
-	case !t.isRepeat:
-		sum.Seeds, sum.Simulated = sum.Seeds+r.Seeds, sum.Simulated+r.Simulated
-	case r.OK:
-		sum.Seeds, sum.Simulated = s.earlier[t.name].Seeds, s.earlier[t.name].Simulated
-	}
-	if sum.Name, sum.Wall = t.name, sum.Wall+r.Wall; r.By != "" {
+	sum.Name, sum.Seeds, sum.Simulated, sum.Wall = t.name, sum.Seeds+r.Seeds, sum.Simulated+r.Simulated, sum.Wall+r.Wall
+	if r.By != "" {
 		sum.OK, sum.By, sum.Text, sum.Seed = r.OK, r.By, r.Text, r.Seed
 	}
 	return sum
-}
-
-// findsDir returns the directory with a file for each bug that was found.
-func findsDir() string {
-	dir, err := os.UserCacheDir()
-	if err != nil {
-		dir = os.TempDir()
-	}
-	return filepath.Join(dir, "blixard", "mutants")
-}
-
-// loadFinds returns the results that saveFind has stored, by name.
-func loadFinds() map[string]mutants.Find {
-	finds := map[string]mutants.Find{}
-	for _, m := range mutants.All {
-		var f mutants.Find
-		if b, err := os.ReadFile(filepath.Join(findsDir(), m.Name)); err == nil && json.Unmarshal(b, &f) == nil {
-			finds[m.Name] = f
-		}
-	}
-	return finds
-}
-
-// saveFind stores a result. An error only makes the next search slower.
-func saveFind(f mutants.Find) {
-	if b, err := json.Marshal(f); err == nil && os.MkdirAll(findsDir(), 0o755) == nil {
-		_ = os.WriteFile(filepath.Join(findsDir(), f.Name), b, 0o644)
-	}
 }

@@ -9,8 +9,8 @@ import (
 )
 
 func TestSearchReportsEasyBugsFirst(t *testing.T) {
-	seedOf := map[string]uint64{"Missed": 99, "Late": 23, "Moved": 12, "Early": 2, "Stored": 24}
-	s := search{batch: batch{first: 1, seeds: 25}, jobs: 1, earlier: map[string]mutants.Find{"Stored": {Seed: 24, Seeds: 24}, "Moved": {Seed: 7, Seeds: 7}}}
+	seedOf := map[string]uint64{"Missed": 99, "Late": 23, "Moved": 12, "Early": 2}
+	s := search{batch: batch{first: 1, seeds: 25}, jobs: 1}
 	s.run = func(name string, b batch) mutants.Find {
 		if seed := seedOf[name]; b.first <= seed && seed < b.first+uint64(b.seeds) {
 			return mutants.Find{OK: true, By: "a check", Seed: seed, Seeds: int(seed-b.first) + 1}
@@ -18,10 +18,10 @@ func TestSearchReportsEasyBugsFirst(t *testing.T) {
 		return mutants.Find{Seeds: b.seeds}
 	}
 	var got []string
-	for f := range s.results([]mutants.Mutant{{Name: "Missed"}, {Name: "Late"}, {Name: "Moved"}, {Name: "Early"}, {Name: "Stored"}}) {
+	for f := range s.results([]mutants.Mutant{{Name: "Missed"}, {Name: "Late"}, {Name: "Moved"}, {Name: "Early"}}) {
 		got = append(got, fmt.Sprint(f.Name, " ", f.OK, f.Seeds))
 	}
-	if want := []string{"Stored true 24", "Early true 2", "Moved true 12", "Missed false 25", "Late true 23"}; !slices.Equal(got, want) {
+	if want := []string{"Early true 2", "Moved true 12", "Missed false 25", "Late true 23"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -158,7 +158,13 @@ func (ck *checker) onObserved(e world.HostObserved) {
 func (ck *checker) onAction(e world.ActionOrdered) {
 	m, a := e.Daemon.Machine, e.Action
 	dir, ok := m.Dirs.Get(a.Instance.UID)
-	if !ok || a.Verb != vmm.Stop || ck.stops[dir.Guest] == nil {
+	if !ok || a.Verb != vmm.Stop {
+		return
+	}
+	if ck.stops[dir.Guest] == nil {
+		if dir.Guest != nil && a.Assignment.GetSpec().GetService() == "" { // the VM may join a service after its first signal
+			ck.stops[dir.Guest] = &stop{}
+		}
 		return
 	}
 	g, s, spec := dir.Guest, *ck.stops[dir.Guest], a.Assignment.GetSpec()

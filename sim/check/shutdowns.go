@@ -134,6 +134,9 @@ func checkEvacuation(w *env, n *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
 	switch p := vm.Placement; {
 	case slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return w.mustLeaveVolume(h, p.NodeId) }):
+	case len(w.RunningGuests[vm.Uid]) == 0 && len(vm.Disks) == 0 && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+		return n.Volumes[h.Volume].GetReplication() != nil && n.Volumes[h.Volume].NodeId != p.NodeId // a stopped VM follows its volume
+	}):
 	case n.Nodes[p.NodeId].GetHost().GetShutdown() == nil:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", n.Index, vm.Name, p.Node)
 	case staysOnHost(vm) || hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0 || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Made }):

@@ -189,7 +189,9 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	for _, e := range edits {
 		v := e.Volume
 		wanted, existing = max(wanted, Wanted(v)), append(existing, v.NodeId)
-		score[v.NodeId] += 2
+		if score[v.NodeId] += 2; g.mayOpen(v) { // such a writer can't be retired, so it outranks each host with only mirrors
+			score[v.NodeId] += 2 * len(edits)
+		}
 		for _, c := range v.Copies {
 			if m := c.Mirror; m != nil && !m.Retiring {
 				existing = append(existing, c.NodeId)

@@ -50,3 +50,57 @@ func TestGroupAvoidsHostWithLeftBehindFile(t *testing.T) {
 		}
 	}
 }
+
+// planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have current mirrors.
+func planShared(vms ...*logv1.VM) *logv1.ClusterVolume {
+	v := &logv1.ClusterVolume{
+		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{Copies: 2}, Replication: &logv1.Replication{},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		Copies: []*logv1.VolumeCopy{
+			{NodeId: 1, Mirror: &logv1.Mirror{InSync: true, Made: true}},
+			{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}},
+		},
+	}
+	s := Site{Node: func(id uint64) *logv1.Node {
+		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+	}}
+	readers := func(yield func(*logv1.VM, bool) bool) {
+		for _, vm := range vms {
+			if !yield(vm, true) {
+				return
+			}
+		}
+	}
+	return s.Plan(s.NewGroup(v, nil, func(string) iter.Seq2[*logv1.VM, bool] { return readers }))[0].Volume
+}
+
+// vmOn returns a VM that is placed on host, and has a disk without copies on diskHost. Both may be 0.
+func vmOn(host, diskHost uint64, run bool) *logv1.VM {
+	vm := &logv1.VM{Spec: &logv1.VMSpec{}, Run: run, RunGeneration: 1, Deallocated: !run}
+	if host != 0 {
+		vm.Placement = &logv1.Placement{NodeId: host}
+	}
+	if diskHost != 0 {
+		vm.Disks = []*logv1.VMDisk{{NodeId: diskHost, Made: true}}
+	}
+	return vm
+}
+
+func TestStoppedVMDoesNotKeepVolumeFromAnchoredVM(t *testing.T) {
+	for _, started := range []*logv1.VM{vmOn(1, 1, true), vmOn(0, 1, true)} {
+		for other, want := range map[*logv1.VM]uint64{vmOn(3, 0, false): 1, vmOn(3, 3, false): 1, vmOn(3, 0, true): 3, vmOn(3, 3, true): 3} {
+			if a, b := planShared(started, other).NodeId, planShared(other, started).NodeId; a != want || b != want {
+				t.Errorf("with {%v} and {%v}, the writer is on %d or %d, want %d", started, other, a, b, want)
+			}
+		}
+	}
+}
+
+func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
+	for _, run := range []bool{true, false} {
+		v := planShared(vmOn(1, 1, false), vmOn(3, 0, run))
+		if v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
+			t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
+		}
+	}
+}

@@ -78,8 +78,13 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 			users = append(users, vm)
 		}
 	}
+	g.IsInUse = slices.ContainsFunc(users, func(vm *logv1.VM) bool { return vm.Placement != nil })
+	if slices.ContainsFunc(users, func(vm *logv1.VM) bool { return !vm.Deallocated && Anchor(vm) != 0 }) {
+		// A deallocated VM has no instance, and PostponeStart prevents one while the writer is on another host.
+		users = slices.DeleteFunc(users, func(vm *logv1.VM) bool { return vm.Deallocated && !vm.Searching })
+	}
 	for _, vm := range users {
-		if g.IsInUse = g.IsInUse || vm.Placement != nil; Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
+		if Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
 			g.Host = Anchor(vm)
 		}
 	}

@@ -279,22 +279,22 @@ func uploadNameReused(s *sim.Story) {
 		return s.Snapshot("a").GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 	})
 	s.MustDo(client.DownloadArchive, "a", nil)
-	var op *client.Operation
-	for {
+	for range 12 { // the cleanup must precede the end of the new snapshot, and both times are random
 		s.DeleteSnapshot("a")
-		op = s.Submit(client.UploadArchive, "a", nil)
+		op := s.Submit(client.UploadArchive, "a", nil)
 		s.Until("a server brings it", time.Minute, func() bool { return s.UploadingServer() != nil })
 		// The deletion below waits for the snapshot's host, and the new snapshot for the VM's.
 		if id := s.UploadingServer().ID; id != s.Newest.Snapshots[client.SnapshotName("a")].NodeId && id != s.Newest.VMs["a"].Placement.NodeId {
-			break
+			s.Inject(fault.Pause{Node: s.UploadingServer().Number(), For: 20 * time.Second})
+			s.DeleteSnapshot("a")
+			s.MustDo(client.CreateSnapshot, "a", nil)
+			s.Heal()
 		}
-		s.Until("the upload ends", time.Minute, op.Ended)
+		s.Until("the upload ends", time.Minute, func() bool { return op.Ended() && s.UploadingServer() == nil })
+		if p := s.Snapshot("a"); p == nil || p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+			break // the deletion of another round would excuse the loss
+		}
 	}
-	s.Inject(fault.Pause{Node: s.UploadingServer().Number(), For: 20 * time.Second})
-	s.DeleteSnapshot("a")
-	s.MustDo(client.CreateSnapshot, "a", nil)
-	s.Heal() // the server resumes before the new snapshot is ready
-	s.Until("it is given up", time.Minute, op.Ended)
 	s.CheckEnd()
 }
 

@@ -52,7 +52,8 @@ func TestGroupAvoidsHostWithLeftBehindFile(t *testing.T) {
 }
 
 // planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have current mirrors.
-func planShared(vms ...*logv1.VM) *logv1.ClusterVolume {
+// The host with the id drained is being drained.
+func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	v := &logv1.ClusterVolume{
 		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{Copies: 2}, Replication: &logv1.Replication{},
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
@@ -62,7 +63,11 @@ func planShared(vms ...*logv1.VM) *logv1.ClusterVolume {
 		},
 	}
 	s := Site{Node: func(id uint64) *logv1.Node {
-		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		if id == drained {
+			n.Drain = &logv1.Drain{}
+		}
+		return n
 	}}
 	readers := func(yield func(*logv1.VM, bool) bool) {
 		for _, vm := range vms {
@@ -89,7 +94,7 @@ func vmOn(host, diskHost uint64, run bool) *logv1.VM {
 func TestStoppedVMDoesNotKeepVolumeFromAnchoredVM(t *testing.T) {
 	for _, started := range []*logv1.VM{vmOn(1, 1, true), vmOn(0, 1, true)} {
 		for other, want := range map[*logv1.VM]uint64{vmOn(3, 0, false): 1, vmOn(3, 3, false): 1, vmOn(3, 0, true): 3, vmOn(3, 3, true): 3} {
-			if a, b := planShared(started, other).NodeId, planShared(other, started).NodeId; a != want || b != want {
+			if a, b := planShared(0, started, other).NodeId, planShared(0, other, started).NodeId; a != want || b != want {
 				t.Errorf("with {%v} and {%v}, the writer is on %d or %d, want %d", started, other, a, b, want)
 			}
 		}
@@ -98,9 +103,15 @@ func TestStoppedVMDoesNotKeepVolumeFromAnchoredVM(t *testing.T) {
 
 func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
 	for _, run := range []bool{true, false} {
-		v := planShared(vmOn(1, 1, false), vmOn(3, 0, run))
+		v := planShared(0, vmOn(1, 1, false), vmOn(3, 0, run))
 		if v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
 			t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
 		}
+	}
+}
+
+func TestStoppedVMKeepsNoMirrorOnDrainedHost(t *testing.T) {
+	if v := planShared(1, vmOn(1, 1, false), vmOn(3, 0, true)); !On(v, 1).Mirror.Retiring || On(v, 2).Mirror.Retiring {
+		t.Errorf("got {%v}, want only the mirror on host 1 to retire", v)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -84,6 +85,24 @@ func (c *change) statementOffset() (offset int) {
 	})
 	return offset
 }
+
+// affectsWording reports whether a change is in the validation of specs, or in the arguments of a message.
+func (c *change) affectsWording() bool {
+	found := c.source.dir == "core/vmspec" || wordingFunction.MatchString(c.fn.Name.Name)
+	from, to := c.shown[0].from, c.shown[len(c.shown)-1].to
+	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
+		if call, ok := n.(*ast.CallExpr); ok && c.source.offsetOf(call.Lparen) < from && to <= c.source.offsetOf(call.Rparen) {
+			found = found || wordingCall.MatchString(c.source.textOf(call.Fun))
+		}
+		return !found
+	})
+	return found
+}
+
+var (
+	wordingFunction = regexp.MustCompile(`^(?i:describe|explain|String$|Error$)`)
+	wordingCall     = regexp.MustCompile(`^(text\.|describe\.|fmt\.Errorf|refuse)|\.(log|Log)\w*$`)
+)
 
 // functionName returns the name of a function with its receiver: (*State).place.
 func functionName(s *source, fn *ast.FuncDecl) string {

@@ -53,6 +53,7 @@ func runCommand(args []string) error {
 	seed := f.Uint64("seed", 1, "draws the bugs")
 	fresh := f.Bool("fresh", false, "draw from the held-out changes; use this only to measure the score")
 	in := f.String("in", "", "draw only from files whose path matches `REGEXP`")
+	decisions := f.Bool("decisions", false, "leave out changes to the validation of specs and to messages")
 	by := f.String("by", "", "use only the tests of these `PACKAGES`, separated by commas; sim has the stories and seeds (default all)")
 	seedCPU := f.Duration("seeds", time.Minute, "the CPU time of all seeds that are used")
 	only := f.String("only", "", "take the bugs of `FILE` instead, which a run has printed")
@@ -93,6 +94,9 @@ func runCommand(args []string) error {
 	}
 	s := &search{root: root, dir: *dir, limit: *limit}
 	err = s.prepareSample(packages, *seedCPU, func(t *tree) ([]*change, error) {
+		if *decisions {
+			t.changes = slices.DeleteFunc(t.changes, (*change).affectsWording)
+		}
 		if *only == "" {
 			return t.drawChanges(*n, shuffleChanges(t.changes, *seed, *fresh, files))
 		}

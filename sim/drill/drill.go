@@ -180,6 +180,9 @@ func drillFailover(w *env, r *rand.Rand) {
 	if len(hosts) == 0 {
 		return
 	}
+	w.RunUntil(time.Minute, func() bool { // a stand-in is deleted once its replica serves, which no forecast includes
+		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool { return vm.StandInFor != "" })
+	})
 	m := chance.Pick(r, hosts...)
 	if i := slices.IndexFunc(hosts, func(m *world.Machine) bool { return len(w.copiedVMs(m)) > 0 }); i >= 0 && r.IntN(4) > 0 {
 		m = hosts[i]

@@ -26,6 +26,7 @@ type host struct {
 	*Node
 	hasInventory bool
 	facts        *logv1.HostFacts
+	leftBehind   []*logv1.FoundVM // from the inventory
 	network      hostNetwork
 
 	epoch              uint64
@@ -127,7 +128,7 @@ func (h *host) handleObserved(o Observed) {
 		h.appliedSnapshotRevision, h.missingSnapshots = o.Kept, o.Missing
 	}
 	h.hasInventory = h.hasInventory || o.Inventory
-	h.inheritedPages = append(h.inheritedPages, o.Pages...)
+	h.inheritedPages, h.leftBehind = append(h.inheritedPages, o.Pages...), append(h.leftBehind, o.LeftBehind...)
 	h.lapsed = h.lapsed || o.Lapsed != 0 && o.Lapsed == h.epoch
 	for _, r := range o.Reports {
 		u := h.ensureUnit(r.Instance.UID)
@@ -309,7 +310,7 @@ func (h *host) maybeSync() {
 		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(), RoutedRevision: h.network.routedRevision, Withdrawing: h.network.withdrawing,
 	}
 	if h.epoch == 0 {
-		s.Alive = h.aliveVMs()
+		s.Alive, s.LeftBehind = h.aliveVMs(), h.leftBehind
 	}
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !news {

@@ -473,3 +473,24 @@ func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
 	news := s.UnrecordedVolumes(s.ant, &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copy + 1}}})
 	wantEqual(t, slices.Contains(news.GetGone(), v.Uid), true)
 }
+
+func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
+	s := newCopyFixture(t)
+	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+	spec.Volumes, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 0
+	stop := func(name string) {
+		s.accept(&logv1.PowerOp{Name: name})
+		scene{s.fixture}.observe(name, fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	}
+	stop("db")
+	s.runVM("tool", spec)
+	stop("tool")
+	s.accept(&logv1.PowerOp{Name: "db", Run: true})
+	s.runHosts()
+	s.reportRunning("db")
+	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
+
+	s.fenceHost(s.ant, false)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.ant})
+}

@@ -54,7 +54,9 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		tx.putRecord(caKey, rekey.Restore(tx.Authority()))
 	}
 	// An invitation may have been spent since the backup.
-	tx.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
+	tx.deleteTokens(func(t *logv1.Token) bool {
+		return t.Kind != logv1.TokenKind_TOKEN_KIND_API
+	})
 	for _, n := range slices.Collect(tx.Nodes) {
 		if n.Host == nil && n.Id != op.NodeId {
 			tx.deleteNodeRecord(n.Id)

@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/owndisk"
@@ -61,6 +60,16 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	for _, r := range op.Volumes {
 		findVolume(tx, n.Id, r)
 	}
+	for _, f := range op.LeftBehind { // such a disk has existed, so no empty one may replace it
+		if vm := tx.VMByUID(f.Uid); vm.GetSearching() {
+			vm = copyVM(vm)
+			owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+				d.Made = d.Made || d.Missing == notFound && owndisk.ReportedUID(d, f) != ""
+				return d
+			})
+			tx.putRecord(vmKey(vm.Name), vm)
+		}
+	}
 	for _, f := range op.Found {
 		vm := tx.VMByUID(f.Uid)
 		if vm == nil || vm.Deleting {
@@ -99,7 +108,7 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
 // modified and stored. The VM has not been started since the restore.
 func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
-	if !vm.Searching && !tx.meta.Unsettled || !hasNewestFiles(vm, n.Id, f) {
+	if !vm.Searching && !tx.meta.Unsettled || !owndisk.HasNewestFiles(vm, n.Id, f) {
 		return
 	}
 	if records.IsStandbyOn(vm, n.Id) { // the backup was made before its move had ended
@@ -124,7 +133,7 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 	}
 	tx.foundVolumes(vm, n.Id, f)
 	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		switch uid := reportedUID(d, f); {
+		switch uid := owndisk.ReportedUID(d, f); {
 		case uid != "":
 			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
 		case !owndisk.HasContent(d) && d.TakeOver == "" && f.HandedOver == 0: // the disk was never created
@@ -140,41 +149,6 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 	tx.retryPending()
-}
-
-// hasNewestFiles reports whether the files that a host has found are the newest of a VM so far.
-func hasNewestFiles(vm *logv1.VM, node uint64, f *logv1.FoundVM) bool {
-	p := vm.Placement
-	switch {
-	case records.IsNewer(vm.Found, f.Incarnation),
-		p.GetNodeId() != node && records.IsNewer(p.GetIncarnation(), f.Incarnation),
-		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return records.IsNewer(d.WrittenBy, f.Incarnation) }):
-		return false
-	case len(vm.Disks) == 0, len(vm.Volumes) > 0, records.SameIncarnation(p.GetIncarnation(), f.Incarnation):
-		return true
-	}
-	// A host without any of the disks has only built the VM, or has disks that were replaced.
-	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return reportedUID(d, f) != "" })
-}
-
-// reportedUID returns the uid under which a host has found a disk, or "". A disk that has replaced d
-// after the backup has the same name and a later uid.
-func reportedUID(d *logv1.VMDisk, f *logv1.FoundVM) string {
-	for _, uid := range f.Disks {
-		if _, name, _ := strings.Cut(uid, "/"); uid == d.Uid || name == d.Name && records.IsNewer(originOf(uid), originOf(d.Uid)) {
-			return uid
-		}
-	}
-	return ""
-}
-
-// originOf returns the generation and the index of the entry that issued a uid; nil for an invalid uid.
-func originOf(uid string) *logv1.Incarnation {
-	at := &logv1.Incarnation{}
-	if _, err := fmt.Sscanf(uid, "%d-%d", &at.Generation, &at.Index); err != nil {
-		return nil
-	}
-	return at
 }
 
 // foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never

@@ -247,3 +247,15 @@ func TestOneReportEndsSeveralUnfinishedMoves(t *testing.T) {
 	wantEqual(t, s.NodeByName("bee").Host.Instances, 0)
 	wantEqual(t, s.NodeByName("bee").Host.Allocated.MemoryMib, 0)
 }
+
+func TestLeftBehindDiskIsNotCreatedAgain(t *testing.T) {
+	base := webScene(t, statefulSpec())
+	base.accept(&logv1.CreateVMOp{Name: "new", Spec: statefulSpec(), Stopped: true})
+	vm := base.VM("new")
+	for uid, missing := range map[string]string{vm.Disks[0].Uid: notFound, "7-900/data": notFound, "7-1/data": ""} {
+		s := base.restored(hostsOff)
+		s.apply(&logv1.FoundOp{NodeId: s.id("ant"), LeftBehind: []*logv1.FoundVM{{Uid: "7-1"}, {Uid: vm.Uid, Disks: []string{uid}}}})
+		s.reportFound("bee")
+		s.wantVM("new", fields{"Searching": false, "Disks.0.Missing": missing, "Disks.1.Missing": ""})
+	}
+}

@@ -55,7 +55,7 @@ func adoptOrphan(tx *tx, n *logv1.Node, r *logv1.VolumeReport) bool {
 }
 
 func isUnboundSinceBackup(s *State, v *logv1.ClusterVolume) bool {
-	return v != nil && v.NodeId == 0 && originOf(v.Uid).GetGeneration() < s.meta.Generation
+	return v != nil && v.NodeId == 0 && owndisk.OriginOf(v.Uid).GetGeneration() < s.meta.Generation
 }
 
 // rebindVolume records that a volume is on another host, and moves its reservation.

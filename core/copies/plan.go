@@ -184,9 +184,6 @@ func (s Site) mainHost(g Group, edits []*Edit) uint64 {
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
 func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	hosts, wanted := []uint64{s.mainHost(g, edits)}, 0
-	if n, v := s.Node(hosts[0]), edits[0].Volume; !g.IsAnchored && g.IsInUse && responds(s.Node(v.NodeId)) && (!responds(n) || n.Drain != nil) {
-		hosts[0] = v.NodeId // the host of a stopped VM loses its mirror like any other
-	}
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {

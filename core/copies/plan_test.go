@@ -102,11 +102,14 @@ func TestStoppedVMDoesNotKeepVolumeFromAnchoredVM(t *testing.T) {
 }
 
 func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
-	for _, run := range []bool{true, false} {
-		v := planShared(0, vmOn(1, 1, false), vmOn(3, 0, run))
-		if v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
-			t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
-		}
+	if v := planShared(0, vmOn(1, 1, true), vmOn(3, 0, true)); v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
+		t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
+	}
+}
+
+func TestStoppedVMsDoNotBlockEachOther(t *testing.T) {
+	if v := planShared(3, vmOn(1, 1, false), vmOn(2, 2, false)); v.NodeId == 3 {
+		t.Errorf("got {%v}, want a writer beside one of the VMs", v)
 	}
 }
 

@@ -57,6 +57,10 @@ func Writer(users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
 	return stopped
 }
 
+// IsIdle reports whether a VM yields its replicated volumes to other VMs. The VM has no instance, and PostponeStart prevents
+// one while a writer is on another host. After a restore, a deallocated VM may still run.
+func (s Site) IsIdle(vm *logv1.VM) bool { return vm.Deallocated && !vm.Searching && !s.Unsettled }
+
 // NewGroup returns the group of a volume and its Writer. uses is the argument of Writer for the volume with a uid.
 // The caller sets Target, IsRestoring and Candidates.
 func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
@@ -78,18 +82,17 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 			users = append(users, vm)
 		}
 	}
-	g.IsInUse = slices.ContainsFunc(users, func(vm *logv1.VM) bool { return vm.Placement != nil })
-	if slices.ContainsFunc(users, func(vm *logv1.VM) bool { return !vm.Deallocated && Anchor(vm) != 0 }) {
-		// A deallocated VM has no instance, and PostponeStart prevents one while the writer is on another host.
-		users = slices.DeleteFunc(users, func(vm *logv1.VM) bool { return vm.Deallocated && !vm.Searching })
+	if slices.ContainsFunc(users, func(vm *logv1.VM) bool { return !s.IsIdle(vm) }) {
+		users = slices.DeleteFunc(users, s.IsIdle)
 	}
+	g.IsInUse = slices.ContainsFunc(users, func(vm *logv1.VM) bool { return vm.Placement != nil })
 	for _, vm := range users {
 		if Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
 			g.Host = Anchor(vm)
 		}
 	}
 	g.IsAnchored = g.Host != 0 && g.IsInUse && !slices.ContainsFunc(users, func(vm *logv1.VM) bool {
-		return vm.Searching || vm.Placement != nil && vm.Placement.NodeId != g.Host
+		return vm.Searching || !s.IsIdle(vm) && vm.Placement != nil && vm.Placement.NodeId != g.Host
 	})
 	g.Host = cmp.Or(writer.GetPlacement().GetNodeId(), g.Host, plainHost)
 	return g

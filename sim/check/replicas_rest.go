@@ -114,7 +114,7 @@ func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool 
 func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts []uint64) {
 	isOpen := false
 	for o := range state.VolumeUses(v.Uid) {
-		isOpen = isOpen || o.Uid != vm.Uid && o.Placement != nil
+		isOpen = isOpen || o.Uid != vm.Uid && o.Placement != nil && (!o.Deallocated || vm.Placement != nil || vm.HostLoss == nil)
 	}
 	if v.Replication == nil || isOpen {
 		return []uint64{v.NodeId}

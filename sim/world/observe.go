@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
@@ -70,6 +71,11 @@ func (d *Daemon) sendInventory() {
 	})
 	for _, p := range SortedValues(d.Machine.Pages) {
 		in.Pages = append(in.Pages, *p)
+	}
+	for _, left := range d.Machine.Leftovers {
+		if left.Data != 0 { // a real host deletes an empty disk
+			in.LeftBehind = append(in.LeftBehind, &logv1.FoundVM{Uid: left.VM, Disks: []string{left.UID}})
+		}
 	}
 	in.Volumes = d.volumeInventory()
 	d.ObservedAt = d.Machine.w.Now + chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)

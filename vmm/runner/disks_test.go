@@ -263,6 +263,9 @@ func TestRemoveKeepsDisks(t *testing.T) {
 		t.Fatalf("left behind: %v", left)
 	}
 	b.reopenHost()
+	b.awaitObserved("an inventory with both disks", func(o vmm.Observed) bool {
+		return len(o.LeftBehind) == 2 && o.LeftBehind[0].Uid == b.i.UID && strings.HasPrefix(o.LeftBehind[0].Disks[0], "1-5/")
+	})
 
 	// One disk becomes a volume. After a crash in between, it is neither lost nor listed twice.
 	only := left["only"]

@@ -105,6 +105,27 @@ func (l *Leftovers) Recover() error {
 	return err
 }
 
+// readLeftover returns the description in a directory. If that is unreadable, Reason has the error.
+func readLeftover(dir string) (r Leftover) {
+	if b, err := vmdir.ReadFile(filepath.Join(dir, leftoverFile), 64<<10); err != nil {
+		r.Reason = err.Error()
+	} else if err := json.Unmarshal(b, &r); err != nil {
+		r.Reason = err.Error()
+	}
+	return r
+}
+
+// Inventory returns the uid of each left-behind disk that has one, with that of its VM.
+func (l *Leftovers) Inventory() (list []*logv1.FoundVM, err error) {
+	entries, err := os.ReadDir(l.root)
+	for _, e := range entries {
+		if r := readLeftover(filepath.Join(l.root, e.Name())); r.UID != "" {
+			list = append(list, &logv1.FoundVM{Uid: r.VMUID, Disks: []string{r.UID}})
+		}
+	}
+	return list, err
+}
+
 // List returns the left-behind disks of this host.
 func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 	entries, err := os.ReadDir(l.root)
@@ -116,12 +137,7 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 		if !e.IsDir() || filepath.Ext(dir) == tempSuffix {
 			continue
 		}
-		var r Leftover
-		if b, err := vmdir.ReadFile(filepath.Join(dir, leftoverFile), 64<<10); err != nil {
-			r.Reason = err.Error()
-		} else if err := json.Unmarshal(b, &r); err != nil {
-			r.Reason = err.Error()
-		}
+		r := readLeftover(dir)
 		data := filepath.Join(dir, leftoverData)
 		d := &logv1.LeftDisk{
 			Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes),

@@ -2355,10 +2355,12 @@ func (x *SettleOp) GetAccounted() bool {
 // FoundOp reports the VMs that a host has after a restore of the cluster. A host reports
 // them before it gets an epoch.
 type FoundOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Found         []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
-	Volumes       []*VolumeReport        `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	NodeId  uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Found   []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
+	Volumes []*VolumeReport        `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// As in Sync.
+	LeftBehind    []*FoundVM `protobuf:"bytes,4,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2410,6 +2412,13 @@ func (x *FoundOp) GetFound() []*FoundVM {
 func (x *FoundOp) GetVolumes() []*VolumeReport {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+func (x *FoundOp) GetLeftBehind() []*FoundVM {
+	if x != nil {
+		return x.LeftBehind
 	}
 	return nil
 }
@@ -7305,11 +7314,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bSettleOp\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\n" +
 	"\twaited_ns\x18\x02 \x01(\x03R\bwaitedNs\x12\x1c\n" +
-	"\taccounted\x18\x03 \x01(\bR\taccounted\"\x89\x01\n" +
+	"\taccounted\x18\x03 \x01(\bR\taccounted\"\xc3\x01\n" +
 	"\aFoundOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12-\n" +
 	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x126\n" +
-	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\"\xca\x01\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\x128\n" +
+	"\vleft_behind\x18\x04 \x03(\v2\x17.blixard.log.v1.FoundVMR\n" +
+	"leftBehind\"\xca\x01\n" +
 	"\aFoundVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
@@ -7951,66 +7962,67 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	46,  // 81: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 82: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
 	98,  // 83: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	99,  // 84: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	46,  // 85: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	94,  // 86: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	100, // 87: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	101, // 88: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	102, // 89: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	96,  // 90: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	96,  // 91: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	103, // 92: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	104, // 93: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	105, // 94: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	55,  // 95: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	105, // 96: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	54,  // 97: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	106, // 98: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	107, // 99: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	108, // 100: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	99,  // 101: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	109, // 102: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	110, // 103: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	111, // 104: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	112, // 105: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	113, // 106: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	114, // 107: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	115, // 108: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	56,  // 109: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	116, // 110: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	1,   // 111: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	117, // 112: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	118, // 113: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	119, // 114: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 115: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	67,  // 116: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	120, // 117: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	121, // 118: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	122, // 119: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	94,  // 120: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	123, // 121: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	124, // 122: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	125, // 123: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	126, // 124: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	127, // 125: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	128, // 126: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	129, // 127: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	119, // 128: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	130, // 129: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	131, // 130: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	68,  // 131: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	94,  // 132: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	97,  // 133: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	74,  // 134: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	132, // 135: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	121, // 136: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	77,  // 137: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	80,  // 138: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	139, // [139:139] is the sub-list for method output_type
-	139, // [139:139] is the sub-list for method input_type
-	139, // [139:139] is the sub-list for extension type_name
-	139, // [139:139] is the sub-list for extension extendee
-	0,   // [0:139] is the sub-list for field type_name
+	17,  // 84: blixard.log.v1.FoundOp.left_behind:type_name -> blixard.log.v1.FoundVM
+	99,  // 85: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	46,  // 86: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	94,  // 87: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	100, // 88: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	101, // 89: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	102, // 90: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	96,  // 91: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	96,  // 92: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	103, // 93: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	104, // 94: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	105, // 95: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	55,  // 96: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	105, // 97: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	54,  // 98: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	106, // 99: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	107, // 100: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	108, // 101: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	99,  // 102: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	109, // 103: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	110, // 104: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	111, // 105: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	112, // 106: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	113, // 107: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	114, // 108: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	115, // 109: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	56,  // 110: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	116, // 111: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	1,   // 112: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	117, // 113: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	118, // 114: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	119, // 115: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 116: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	67,  // 117: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	120, // 118: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	121, // 119: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	122, // 120: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	94,  // 121: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	123, // 122: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	124, // 123: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	125, // 124: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	126, // 125: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	127, // 126: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	128, // 127: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	129, // 128: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	119, // 129: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	130, // 130: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	131, // 131: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	68,  // 132: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	94,  // 133: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	97,  // 134: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	74,  // 135: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	132, // 136: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	121, // 137: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	77,  // 138: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	80,  // 139: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	140, // [140:140] is the sub-list for method output_type
+	140, // [140:140] is the sub-list for method input_type
+	140, // [140:140] is the sub-list for extension type_name
+	140, // [140:140] is the sub-list for extension extendee
+	0,   // [0:140] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17578) + uint(17578-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17636) + uint(17636-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2672,6 +2672,9 @@ func (x *FoundOp) sizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	for _, v := range x.LeftBehind {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2681,6 +2684,14 @@ func (x *FoundOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.LeftBehind) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.LeftBehind[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 34)
+	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -2713,6 +2724,8 @@ func (x *FoundOp) readWire(r reader) {
 			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
 		case 26:
 			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
+		case 34:
+			x.LeftBehind = append(x.LeftBehind, readInto(new(FoundVM), r.nested()))
 		default:
 			r.require(false)
 		}
@@ -2727,6 +2740,7 @@ func (x *FoundOp) shallow() *FoundOp {
 		NodeId:        x.NodeId,
 		Found:         cloneList(x.Found),
 		Volumes:       cloneList(x.Volumes),
+		LeftBehind:    cloneList(x.LeftBehind),
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -2740,6 +2754,9 @@ func (x *FoundOp) clone() *FoundOp {
 	}
 	for i, v := range x.Volumes {
 		x.Volumes[i] = v.clone()
+	}
+	for i, v := range x.LeftBehind {
+		x.LeftBehind[i] = v.clone()
 	}
 	return x
 }
@@ -2761,6 +2778,14 @@ func (x *FoundOp) equal(y *FoundOp) bool {
 	}
 	for i, v := range x.Volumes {
 		if !(v.equal(y.Volumes[i])) {
+			return false
+		}
+	}
+	if len(x.LeftBehind) != len(y.LeftBehind) {
+		return false
+	}
+	for i, v := range x.LeftBehind {
+		if !(v.equal(y.LeftBehind[i])) {
 			return false
 		}
 	}

@@ -498,6 +498,8 @@ type Sync struct {
 	Found []*FoundVM `protobuf:"bytes,200,rep,name=found,proto3" json:"found,omitempty"`
 	// The host has searched its disk, so found is complete.
 	Searched bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
+	// The left-behind disks at the start of the daemon, with only uid and disks. Set until the host has an epoch.
+	LeftBehind []*FoundVM `protobuf:"bytes,202,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
 	// Set while the host shuts down.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// Sent with facts, once it is known.
@@ -679,6 +681,13 @@ func (x *Sync) GetSearched() bool {
 		return x.Searched
 	}
 	return false
+}
+
+func (x *Sync) GetLeftBehind() []*FoundVM {
+	if x != nil {
+		return x.LeftBehind
+	}
+	return nil
 }
 
 func (x *Sync) GetShutdown() *Shutdown {
@@ -1979,7 +1988,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xfd\a\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xb8\b\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2001,7 +2010,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x11snapshots_missing\x18\x8e\x01 \x03(\tR\x10snapshotsMissing\x12.\n" +
 	"\x05alive\x18\xd2\x01 \x03(\v2\x17.blixard.log.v1.AliveVMR\x05alive\x12.\n" +
 	"\x05found\x18\xc8\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x12\x1b\n" +
-	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x125\n" +
+	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x129\n" +
+	"\vleft_behind\x18\xca\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\n" +
+	"leftBehind\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
@@ -2203,50 +2214,51 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	19, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
 	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
 	20, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	21, // 12: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	22, // 13: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	23, // 14: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	24, // 15: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	24, // 16: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	25, // 17: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	10, // 18: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	15, // 19: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	9,  // 20: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	26, // 21: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	27, // 22: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	6,  // 23: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	21, // 24: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	28, // 25: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	29, // 26: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	24, // 27: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	30, // 28: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
-	31, // 29: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	32, // 30: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	33, // 31: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	34, // 32: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	29, // 33: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	35, // 34: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	36, // 35: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	13, // 36: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	37, // 37: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	12, // 38: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	38, // 39: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	39, // 40: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	11, // 41: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	7,  // 42: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	6,  // 43: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	24, // 44: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	40, // 45: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	0,  // 46: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	26, // 47: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	7,  // 48: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
-	41, // 49: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	42, // 50: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	20, // 12: blixard.log.v1.Sync.left_behind:type_name -> blixard.log.v1.FoundVM
+	21, // 13: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	22, // 14: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	23, // 15: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	24, // 16: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	24, // 17: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
+	25, // 18: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	10, // 19: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	15, // 20: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	9,  // 21: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	26, // 22: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	27, // 23: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	6,  // 24: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
+	21, // 25: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	28, // 26: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	29, // 27: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	24, // 28: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	30, // 29: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	31, // 30: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	32, // 31: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	33, // 32: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	34, // 33: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	29, // 34: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	35, // 35: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	36, // 36: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	13, // 37: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	37, // 38: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 39: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	38, // 40: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	39, // 41: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 42: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	7,  // 43: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
+	6,  // 44: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
+	24, // 45: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	40, // 46: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
+	0,  // 47: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	26, // 48: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	7,  // 49: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
+	41, // 50: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	42, // 51: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

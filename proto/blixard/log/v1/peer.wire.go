@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6102) + uint(6102-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6161) + uint(6161-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -582,6 +582,9 @@ func (x *Sync) sizeWire() (n int) {
 	if x.Searched {
 		n += 2 + 1
 	}
+	for _, v := range x.LeftBehind {
+		n += 2 + protowire.SizeBytes(v.sizeWire())
+	}
 	for _, v := range x.Alive {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -612,6 +615,14 @@ func (x *Sync) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1682)
+	}
+	for k := len(x.LeftBehind) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.LeftBehind[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 1618)
 	}
 	if x.Searched {
 		i = putBool(b, i, x.Searched)
@@ -781,6 +792,8 @@ func (x *Sync) readWire(r reader) {
 			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
 		case 1608:
 			x.Searched = r.varint() != 0
+		case 1618:
+			x.LeftBehind = append(x.LeftBehind, readInto(new(FoundVM), r.nested()))
 		case 3442:
 			r.require(x.Shutdown == nil)
 			x.Shutdown = readInto(new(Shutdown), r.nested())
@@ -828,6 +841,7 @@ func (x *Sync) shallow() *Sync {
 		SnapshotsMissing: cloneList(x.SnapshotsMissing),
 		Found:            cloneList(x.Found),
 		Searched:         x.Searched,
+		LeftBehind:       cloneList(x.LeftBehind),
 		Alive:            cloneList(x.Alive),
 		Shutdown:         x.Shutdown,
 		unknownFields:    cloneList(x.unknownFields),
@@ -850,6 +864,9 @@ func (x *Sync) clone() *Sync {
 	x.Volumes = x.Volumes.clone()
 	for i, v := range x.Found {
 		x.Found[i] = v.clone()
+	}
+	for i, v := range x.LeftBehind {
+		x.LeftBehind[i] = v.clone()
 	}
 	for i, v := range x.Alive {
 		x.Alive[i] = v.clone()
@@ -899,6 +916,14 @@ func (x *Sync) equal(y *Sync) bool {
 	}
 	for i, v := range x.Found {
 		if !(v.equal(y.Found[i])) {
+			return false
+		}
+	}
+	if len(x.LeftBehind) != len(y.LeftBehind) {
+		return false
+	}
+	for i, v := range x.LeftBehind {
+		if !(v.equal(y.LeftBehind[i])) {
 			return false
 		}
 	}

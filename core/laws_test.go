@@ -36,7 +36,7 @@ var layers = []string{
 	"sim/drill",
 	"sim/check sim/fault",
 	"sim/services",
-	"sim/deployer sim/fit sim/history sim/secrecy sim/updates sim/voters sim/watcher",
+	"sim/deployer sim/fit sim/history sim/intent sim/needless sim/refusals sim/rights sim/secrecy sim/updates sim/voters sim/watcher",
 	"sim/client sim/mirrors",
 	"sim/world",
 	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",

@@ -193,6 +193,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	if v.grantEpoch != h.Epoch {
 		// A grant may have been in flight when the epoch began, so start the window now.
 		v.grantEpoch, v.grantedAt = h.Epoch, l.now.Boot
+		v.lastSyncAt = max(v.lastSyncAt, v.anySyncAt) // the Syncs of a new boot did not count before its epoch
 	}
 	if l.now.Boot-v.livenessProposedAt < hostProposalRetry {
 		return

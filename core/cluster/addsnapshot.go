@@ -95,18 +95,14 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 	for _, n := range spec.Networks {
 		n.Ports = nil // clones get no ports either
 	}
-	n, some := s.specNeed(spec), false
+	n := s.specNeed(spec)
 	n.DiskMiB += vmspec.SnapshotMiB(spec)
 	for h := range s.candidates(s.hosts.Fitting(&schedule.Need{}), n) {
-		node := s.Node(h.ID)
-		if !has(node) {
-			continue
-		}
-		if some = true; len(schedule.Obstacles(nil, h, n)) == 0 {
+		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
 			return node, nil
 		}
 	}
-	if some {
+	if slices.ContainsFunc(slices.Collect(s.Nodes), has) {
 		return nil, refuse(no, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
 	}
 	return nil, refuse(no, text.NoHostWithHypervisor, what)

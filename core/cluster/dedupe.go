@@ -26,6 +26,8 @@ import (
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
 const answerBytes = 1 << 10
 
+const maxFutureRefusals = 64
+
 func dedupeKey(cmd *logv1.Command) string {
 	return dedupePrefix + cmd.GetPrincipal() + "\x00" + cmd.GetRequestId()
 }
@@ -95,7 +97,10 @@ func (tx *tx) expireAnswers() {
 		case i < 16 && loggedAt(age)+window < tx.meta.LoggedTime:
 			tx.forgetAnswer(key, true)
 		case tx.answerCount > tx.retention.Answers:
-			tx.forgetAnswer(tx.oldestOfBusiest(), false)
+			if key = tx.oldestOfBusiest(); key == "" {
+				return
+			}
+			tx.forgetAnswer(key, false)
 		default:
 			return
 		}
@@ -122,7 +127,8 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 	}
 }
 
-// oldestOfBusiest returns the key of the oldest answer of the user with the most answers.
+// oldestOfBusiest returns the key of the oldest answer of the user with the most answers, or "".
+// The first maxFutureRefusals refusals of future revisions are skipped, because no floor can replace them.
 func (s *State) oldestOfBusiest() (key string) {
 	busiest, most := "", 0
 	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
@@ -131,9 +137,14 @@ func (s *State) oldestOfBusiest() (key string) {
 		}
 		return true
 	})
+	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
-		key = k
-		return false
+		user, id := splitDedupeKey(k[len(dedupePrefix):])
+		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == maxFutureRefusals) {
+			key = k
+		}
+		skipped++
+		return user == busiest && key == ""
 	})
 	return key
 }

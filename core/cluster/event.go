@@ -43,7 +43,7 @@ func (tx *tx) dropOldestEvent() (dropped bool) {
 	if key == "" {
 		return false
 	}
-	tx.meta.EventFloor = floor
+	tx.meta.EventFloor = max(tx.meta.EventFloor, floor)
 	tx.deleteRecord(key)
 	return true
 }

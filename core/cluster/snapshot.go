@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"iter"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -118,4 +119,11 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		records.ExpandVM(vm)
 	}
 	return m, nil
+}
+
+// AllRecords yields each record with its key, in the order of the keys. The records are read-only.
+func AllRecords(s *State) iter.Seq2[string, proto.Message] {
+	return func(yield func(string, proto.Message) bool) {
+		s.records.Scan(func(key string, r record) bool { return yield(key, r.msg) })
+	}
 }

@@ -83,7 +83,7 @@ func (tx *tx) addTombstone(r *logv1.Removed) {
 	}
 	oldest := ""
 	tx.records.Ascend(removedPrefix, func(k string, r record) bool {
-		oldest, tx.meta.RemovedFloor = k, r.msg.(*logv1.Removed).Revision
+		oldest, tx.meta.RemovedFloor = k, max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
 		return false
 	})
 	tx.deleteRecord(oldest)

@@ -121,7 +121,7 @@ var (
 		"a snapshot of the VM %[1]s needs up to %[2]s MiB, and its host %[3]s has %[4]s MiB of free disk space",
 		"delete other snapshots or VMs on %[3]s; 'blixard snapshot list' shows the snapshots")
 	NoRoomForUpload = define("NoRoomForUpload",
-		"no host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it",
+		"no ready host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it",
 		"free disk space; 'blixard node list -o wide' shows what each host has left")
 	NoRoomForVolume = define("NoRoomForVolume",
 		"no host has enough free disk space for the %[1]s MiB that the volume reserves, and for what must be next to it",

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -117,10 +118,22 @@ func (n *Names) Text(s string) string {
 	return why
 }
 
+// knownPlaces has the matches of places, by format.
+var knownPlaces sync.Map
+
+func placesIn(format string) [][]string {
+	found, ok := knownPlaces.Load(format)
+	if !ok {
+		found = places.FindAllStringSubmatch(format, -1)
+		knownPlaces.Store(format, found)
+	}
+	return found.([][]string)
+}
+
 // checkArguments compares the arguments of a template with the words next to their places.
 func (n *Names) checkArguments(name string, args []string) string {
 	for _, format := range text.Formats(name) {
-		for _, m := range places.FindAllStringSubmatch(format, -1) {
+		for _, m := range placesIn(format) {
 			i, _ := strconv.Atoi(m[3])
 			if i < 1 || i > len(args) {
 				continue

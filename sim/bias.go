@@ -140,7 +140,8 @@ func Disasters(c *Config) {
 func Resuming(c *Config) {
 	m := c.Mix
 	m.Disaster, m.Quorum, m.Intruders = 1+c.Seed%1000, 0, true
-	m.Safety, m.Afterwards = min(m.Safety, time.Minute), time.Minute
+	m.Safety, m.Afterwards = min(m.Safety, time.Minute), 40*time.Second
+	m.Again = chance.Stream(c.Seed, "again").IntN(3) == 0
 }
 
 // QuickConvergence shortens the time in which a healed world must come to rest.

@@ -83,10 +83,12 @@ type Mix struct {
 
 	// Safety is the length of the phase with faults.
 	Safety time.Duration
-	// Disaster, if not 0, is the seed for a loss of all servers after healing, followed by a restore.
+	// Disaster, if not 0, is the seed for a loss of all servers after that phase, followed by a restore.
 	Disaster uint64
 	// Afterwards, if not 0, is the length of a second phase with faults, in the restored cluster.
 	Afterwards time.Duration
+	// Again ends that phase with a second loss and restore, which a third phase follows.
+	Again bool
 	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
 	Quorum uint64
 	// Drill, if set, names the drill that ends the run: see package sim/drill.

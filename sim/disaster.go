@@ -13,14 +13,30 @@ import (
 // the restored cluster has kept its disk or lost it. The others rejoin with their disks, or join as new
 // nodes without them. Hosts that are not servers continue to run.
 //
-// Changes since the backup are lost, so several checkers can't checker the whole history. They checker the
-// old cluster up to its end, and begin again with the restored one. Checks of machines, such as never
-// two copies, continue through the restore.
+// The models of machines, data and users continue through a restore. The models of records begin again with the
+// restored state, which package intent compares with that of the backup.
 
-// runDisaster waits until the world is idle, kills all servers, and restores the backup, if one
-// exists. With failpoints, some servers lose their disks, and some hosts rejoin after the cluster has settled.
+// runRestores runs the disasters of a random world, and the phases after them.
+func (s *Simulation) runRestores() {
+	mix := s.config.Mix
+	if s.runDisaster(mix.Disaster, true); s.Clients.HasArchives() {
+		s.RunUntil(2*time.Minute, s.isFormed)
+		s.Clients.UploadArchives()
+	}
+	if mix.Afterwards == 0 || s.Generation == 1 {
+		return
+	}
+	if s.resumeFaults(mix.Afterwards); mix.Again && !s.IsOver() && s.NextBackup != nil {
+		s.runDisaster(mix.Disaster+1, true)
+		s.CountEvent("SecondDisaster")
+		s.resumeFaults(mix.Afterwards / 2)
+	}
+}
+
+// runDisaster kills all servers, and restores the newest backup, if one exists. The faults have just ended, so requests, moves and
+// fences may be under way. Only changes of the members end first. withLosses wipes some servers, and lets some hosts rejoin late.
 func (s *Simulation) runDisaster(draw uint64, withLosses bool) {
-	if s.Backup == nil || !s.RunUntil(10*time.Minute, s.Clients.IsIdle) {
+	if s.Backup == nil && s.NextBackup == nil || !s.RunUntil(10*time.Minute, s.Clients.HasNoTasks) {
 		return
 	}
 	r := chance.Stream(draw, "disaster")
@@ -91,7 +107,7 @@ func (s *Simulation) runDisaster(draw uint64, withLosses bool) {
 // resumeFaults runs clients and faults in a restored cluster, and heals the world again. The phase begins when the
 // operators have ended the restore. The VMs of the backup may still wait then.
 func (s *Simulation) resumeFaults(length time.Duration) {
-	if !s.RunUntil(10*time.Minute, s.Clients.IsIdle) || s.IsOver() {
+	if !s.RunUntil(10*time.Minute, s.Clients.HasNoTasks) || s.IsOver() {
 		return
 	}
 	s.Phase = world.Safety
@@ -99,6 +115,7 @@ func (s *Simulation) resumeFaults(length time.Duration) {
 	s.CountEvent("Resumed")
 	s.Clients.Resume()
 	s.Faults.Resume()
+	s.RunLater(chance.Uniform(chance.Stream(s.config.Mix.Disaster, "next backup"), 0, length), s.TakeBackup)
 	if s.RunFor(length); !s.IsOver() {
 		s.Faults.Heal()
 	}

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"runtime/debug"
-	"time"
 
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/sim/chance"
@@ -64,6 +63,9 @@ func (s *Simulation) Run() {
 	if s.Found(); s.IsOver() {
 		return
 	}
+	if s.config.Mix.Accounts {
+		s.Clients.CreateAccounts()
+	}
 	s.Clients.CreateInitialVMs()
 	if s.config.Mix.Afterwards != 0 {
 		s.Clients.CreateUnusedInvitation()
@@ -78,16 +80,8 @@ func (s *Simulation) Run() {
 	if s.IsOver() {
 		return
 	}
-	s.Faults.Heal()
-	if mix.Disaster != 0 {
-		s.runDisaster(mix.Disaster, true)
-		if s.Clients.HasArchives() {
-			s.RunUntil(2*time.Minute, s.isFormed)
-			s.Clients.UploadArchives()
-		}
-		if mix.Afterwards != 0 && s.Generation > 1 {
-			s.resumeFaults(mix.Afterwards)
-		}
+	if s.Faults.Heal(); mix.Disaster != 0 {
+		s.runRestores()
 	}
 	s.Checkers.CheckEnd()
 	if mix.Drill != "" && !s.IsOver() {

@@ -56,7 +56,7 @@ func Profile(name string, seed uint64) (Config, error) {
 // restrictTo disables all faults except the named ones.
 func (m *Mix) restrictTo(names []string) {
 	m.Only = append([]string{}, names...)
-	m.Quorum, m.Disaster, m.Drill = 0, 0, ""
+	m.Quorum, m.Disaster, m.Drill, m.Ambush = 0, 0, "", 0
 	for _, name := range fault.Names {
 		if !slices.Contains(names, name) {
 			delete(m.Weights, name)
@@ -69,7 +69,7 @@ func (m *Mix) restrictTo(names []string) {
 func Swarm(seed uint64) Config {
 	c := Config{Seed: seed, Profile: "swarm"}
 	r := chance.Stream(seed, "swarm")
-	c.Servers = chance.Pick(r, 1, 1, 3, 3, 3, 3, 3, 3, 5, 5, 7)
+	c.Servers = chance.Pick(r, 1, 1, 1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 7)
 	c.Hosts = chance.Pick(r, 0, 0, 1, 2, 4)
 	c.Spares = chance.Pick(r, 0, 1, 2, 2)
 	mix := drawMix(r)
@@ -89,6 +89,14 @@ func Swarm(seed uint64) Config {
 	mix.Drill = chance.Pick(chance.Stream(seed, "drills"), drill.Names()...)
 	c.setDefaults()
 	drawBias(&c)
+	r = chance.Stream(seed, "habits")
+	mix.Accounts, mix.Frugal, mix.Ambush = true, r.IntN(2) == 0, chance.Pick(r, 0, 0, 0, 0.1)
+	if r.IntN(4) == 0 {
+		SmallLimits(&c)
+	}
+	if mix.Disaster != 0 && r.IntN(4) > 0 {
+		Resuming(&c)
+	}
 	return c
 }
 

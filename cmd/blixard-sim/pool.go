@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 
 	"github.com/blixard/blixard/sim"
 )
@@ -81,7 +82,7 @@ func (p pool) startWorker(j uint64) (*exec.Cmd, io.Reader, error) {
 	args := append([]string{"worker", fmt.Sprintf("-step=%d", p.jobs), fmt.Sprintf("-last=%d", p.which.seed+p.seeds-1)}, mine.toFlags()...)
 	cmd := exec.Command(cmp.Or(p.program, self), append(args, p.flags...)...)
 	cmd.Stderr = os.Stderr
-	cmd.Env = append(os.Environ(), p.env...)
+	cmd.Env = slices.Concat(os.Environ(), []string{"GOMAXPROCS=1"}, p.env) // the other cores have workers too
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, nil, err

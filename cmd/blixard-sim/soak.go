@@ -49,6 +49,7 @@ func soakCommand(args []string) int {
 		}
 		if r.Failure != nil {
 			fmt.Printf("BROKEN: seed %d, profile %s: %s\n", r.Seed, r.Profile, r.Failure.Promise)
+			fmt.Printf("  %.250s\n", strings.Join(strings.Fields(r.Failure.Text), " "))
 		}
 		if time.Since(shown) > max(10*time.Second, time.Since(start)/5) {
 			shown = time.Now()

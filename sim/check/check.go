@@ -23,6 +23,8 @@ type env struct {
 	clients *client.Pool
 	checks  map[string]int // by the name of the checker
 	used    coverage.Fields
+	// before has the records before the newest entry, while checkers observe it.
+	before newest.Records
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
 	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
@@ -44,10 +46,10 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
+	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread",
+	"intent", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "prompt", "queries", "quiet",
+	"quorum", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread",
 	"starts", "states", "status", "templates", "texts", "undisturbed", "updates", "volumes", "votes", "watch", "witness",
 }
 
@@ -65,11 +67,17 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{},
+		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{}, &promptChecker{},
 	} {
 		c.subscribe(e)
 	}
 	services.Subscribe(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
+	onGap(e, func(s *cluster.State) { e.before = newest.RecordsOf(s) })
+	on(e, func(entry world.EntryApplied) {
+		for _, c := range entry.Changes {
+			e.before.Set(c.Key, c.Record)
+		}
+	})
 	return &Checkers{e}
 }
 

@@ -61,6 +61,7 @@ func (ck *disksChecker) subscribe(w *env) {
 	on(w, func(e world.DiskDeleting) { ck.onDiskRemoval(w, e.Machine, e.Dir, e.Disk) })
 	on(w, func(e mirrors.DiskAdopted) { ck.onAdoption(w, e) })
 	on(w, func(world.ClusterRestored) {
+		ck.known, ck.found, ck.reported = map[string]bool{}, map[string]uint64{}, map[uint64]bool{}
 		w.Backup.VMs("", func(vm *logv1.VM) bool {
 			ck.onRestore(vm)
 			return true
@@ -122,7 +123,7 @@ func (ck *disksChecker) onAdoption(w *env, e mirrors.DiskAdopted) {
 // onRestore resets the expectations for a VM to those of a restored backup. Disks that were added
 // since are left behind.
 func (ck *disksChecker) onRestore(vm *logv1.VM) {
-	ck.revived[vm.Uid], ck.deleted[vm.Uid] = ck.deleted[vm.Uid], vm.Deleting && !vm.KeepDisks
+	ck.revived[vm.Uid], ck.deleted[vm.Uid] = ck.revived[vm.Uid] || ck.deleted[vm.Uid], vm.Deleting && !vm.KeepDisks
 	for _, d := range vm.Disks {
 		ck.known[d.Uid], ck.written[d.Uid] = true, d.Made || d.WrittenBy != nil
 		if key := vm.Uid + "/" + d.Name; ck.revived[vm.Uid] && !ck.written[d.Uid] && !ck.wrote[key].machine.HasDisk(vm.Uid, d) {

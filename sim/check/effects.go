@@ -23,8 +23,6 @@ import (
 //   - The result of an accepted request has the requested values, labels and annotations.
 //   - A request that changes a resource advances its change revision.
 //   - The spec, pins and addresses of a VM change only on request.
-//   - An existing resource is not reported as missing.
-//   - Valid settings are refused only because of a VM.
 //
 // The checker covers all clients, including the explorers, for which no sequential model exists.
 type effectsChecker struct {
@@ -68,11 +66,8 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		}
 		return
 	}
-	if deniesExisting(n, cmd, resp.Error) || refusesPlainVM(n, cmd, resp.Error) || idle && refusesPossibleStart(n, cmd, resp.Error) {
+	if refusesPlainVM(n, cmd, resp.Error) || idle && refusesPossibleStart(n, cmd, resp.Error) {
 		w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp.Error)
-	}
-	if s := cmd.GetSetSettings().GetSettings(); s != nil && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION && !mayConflict(s, n) {
-		w.FailRun(hasEffect, "index %d: the settings %v conflict with no VM, and are refused: %v", n.Index, s, resp.Error)
 	}
 	for i := range entry {
 		switch entry[i].Record.(type) {
@@ -106,7 +101,7 @@ func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response
 
 // isDryRun reports whether the operation of a command has validate_only set.
 func isDryRun(cmd *logv1.Command) bool {
-	op, ok := oneofValue(cmd, "op").(interface{ GetValidateOnly() bool })
+	op, ok := newest.OpOf(cmd).(interface{ GetValidateOnly() bool })
 	return ok && op.GetValidateOnly()
 }
 
@@ -120,27 +115,6 @@ func oneofValue(of proto.Message, name protoreflect.Name) proto.Message {
 	return m.Get(f).Message().Interface()
 }
 
-// deniesExisting reports whether an error calls an existing resource missing. A request with a uid may
-// mean an earlier resource of that name.
-func deniesExisting(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
-	if op, ok := oneofValue(cmd, "op").(interface{ GetUid() string }); ok && op.GetUid() != "" || cmd.IfUid != "" || cmd.GetRemoveNode().GetNodeId() != 0 {
-		return false
-	}
-	_, name, _ := strings.Cut(err.GetMessage(), `"`)
-	name, _, _ = strings.Cut(name, `"`)
-	switch err.GetReason() {
-	case "VMNotFound":
-		return n.VMs[name] != nil
-	case "NodeNotFound":
-		return n.NodeByName(name).GetHost() != nil && !n.NodeByName(name).Lost
-	case "SnapshotNotFound":
-		return n.Snapshots[name] != nil
-	case "VolumeNotFound", "SpecVolumeNotFound":
-		return n.Volumes[name] != nil && !n.Volumes[name].Deleting
-	}
-	return false
-}
-
 // refusesPlainVM reports whether an update is refused because of copies that neither it nor its VM has.
 func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
 	op := cmd.GetUpdateVm()
@@ -149,17 +123,10 @@ func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool 
 		!slices.ContainsFunc(spec.GetVolumes(), (*logv1.VolumeMount).GetOwn)
 }
 
-// mayConflict reports whether new settings may be too tight for the existing VMs.
-func mayConflict(s *logv1.Settings, n *newest.State) bool {
-	return s.VcpuOvercommitMilli != 0 || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
-		return vm.Spec.LeaseMs != 0 && vm.Spec.LeaseMs < 3*s.RenewMs || s.MaxVmLeaseMs != 0 && vm.Spec.LeaseMs > s.MaxVmLeaseMs
-	})
-}
-
 // hasRequestedValues reports whether the result of an accepted command is what its client asked for.
 func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	vm, node, volume := resp.GetVm(), resp.GetNode(), resp.GetVolume()
-	switch op := oneofValue(cmd, "op").(type) {
+	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateVMOp:
 		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && logv1.Equal(vm.WrittenSpec, op.Spec) &&
 			strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
@@ -191,7 +158,9 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return resp.GetNetwork().Name == op.Name && resp.GetNetwork().Spec.Cidr == cmp.Or(op.Spec.GetCidr(), resp.GetNetwork().Spec.Cidr) &&
 			resp.GetNetwork().Spec.Bridge == op.Spec.GetBridge() && resp.GetNetwork().Spec.Internal == op.Spec.GetInternal()
 	case *logv1.AllowHostPortsOp:
-		return op.Remove || slices.ContainsFunc(resp.GetNetwork().Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == op.Ports[0].Port })
+		return op.Remove || !slices.ContainsFunc(op.Ports, func(want *logv1.PortRange) bool {
+			return !slices.ContainsFunc(resp.GetNetwork().Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == want.Port })
+		})
 	case *logv1.AddFloatingAddressOp:
 		return resp.GetFloatingAddress().GetAddress() == op.Address && !resp.GetFloatingAddress().Verified
 	case *logv1.CreateSnapshotOp:

@@ -37,8 +37,11 @@ func (ck *queriesChecker) subscribe(w *env) {
 func checkQueries(w *env, v *cluster.State) {
 	w.checks["queries"]++
 	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
-		more := true
-		v.Records(func(key string, value []byte) { more = more && yield([]byte(key), value) })
+		for key, record := range cluster.AllRecords(v) {
+			if _, isAnswer := record.(*logv1.DedupeRecord); !isAnswer && !yield([]byte(key), logv1.Encode(record)) { // no query reads an answer
+				return
+			}
+		}
 	})
 	if err != nil {
 		w.FailRun("a node opens what its disk holds", "index %d: %v", v.Revision(), err)

@@ -135,6 +135,7 @@ func (ck *volumesChecker) checkData(w *env, m *world.Machine, v *world.Volume) {
 // onRestore decides what a restored cluster must know of each volume. The cluster follows a volume by
 // the VM that writes it in the backup. The backup must have the VM's placement or its last host (docs/backup.md).
 func (ck *volumesChecker) onRestore(w *env) {
+	clear(ck.survivors)
 	w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
 		last := w.BeforeDisaster.Volumes[v.Name]
 		ck.unbound[v.Uid] = v.NodeId == 0
@@ -148,11 +149,11 @@ func (ck *volumesChecker) onRestore(w *env) {
 		if m := w.ByID(last.GetNodeId()); followed && m != nil && m.Volumes[v.Uid] != nil && m.ActiveDir(writer.Uid) != nil &&
 			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
 			ck.survivors[v.Name] = m.ID
-			ck.untraceable[v.Uid] = !v.Status.GetMade() && w.Backup.Node(m.ID) == nil
+			ck.untraceable[v.Uid] = ck.untraceable[v.Uid] || !v.Status.GetMade() && w.Backup.Node(m.ID) == nil
 			return true
 		}
 		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy
-		ck.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && (!followed || w.VanishedVolumes[v.Uid] != nil)
+		ck.untraceable[v.Uid] = ck.untraceable[v.Uid] || !v.Status.GetMade() || !stayed && (!followed || w.VanishedVolumes[v.Uid] != nil)
 		return true
 	})
 }

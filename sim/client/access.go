@@ -2,6 +2,7 @@ package client
 
 import (
 	"math/rand/v2"
+	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rekey"
@@ -15,7 +16,7 @@ import (
 // secrets are the credentials that intruders try.
 type secrets struct {
 	tokens []*logv1.Token // as the admin has requested them
-	keys   []string       // with which a login has succeeded
+	logins []*logv1.User  // that have succeeded
 	spent  string         // the newest invitation with which a machine has joined
 	unused string         // an invitation that intruders learn only after a restore
 }
@@ -66,7 +67,7 @@ func (c *client) manageUsers() {
 	read := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
 		r, a, cmd := c.choice, &c.pool.secrets, &logv1.Command{}
-		name, role := chance.Pick(r, UserNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
+		name, role := chance.Pick(r, UserNames...), min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
 		token := &logv1.Token{}
 		x := r.IntN(20)
 		if rekey.Exposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
@@ -74,7 +75,7 @@ func (c *client) manageUsers() {
 		}
 		switch {
 		case x < 10:
-			token.Hash = c.w.UniqueName("token")
+			token.Hash, token.Name = c.w.UniqueName("token"), name
 			a.tokens = append(a.tokens, token)
 			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
 				Hash: token.Hash, Name: name, Role: role, LifetimeMs: chance.Pick[uint64](r, 2000, 60_000),
@@ -92,6 +93,9 @@ func (c *client) manageUsers() {
 				SecretId: []byte("present"), RetiredSecretIds: [][]byte{[]byte("retired")},
 			}}}
 		}
+		if cmd.GetSetAuthority() == nil {
+			c.delegate(cmd)
+		}
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			token.Id = op.Revision
 			c.manageUsers()
@@ -99,12 +103,26 @@ func (c *client) manageUsers() {
 	})
 }
 
+// delegate lets a user or a token send some commands of the admin. Their tokens must end with their own rights.
+func (c *client) delegate(cmd *logv1.Command) {
+	r, a := c.choice, &c.pool.secrets
+	switch u, t, n := recent(r, a.logins), recent(r, a.tokens), r.IntN(5); {
+	case n < 2 && u != nil:
+		cmd.Principal, cmd.Credential = u.Name, &logv1.Credential{Key: u.Key}
+	case n == 2 && t != nil:
+		cmd.Principal, cmd.Credential = "token/"+t.Name, &logv1.Credential{Token: t.Hash}
+	}
+}
+
 func (c *client) intrude() {
 	c.afterThinking(func() {
 		cmd := c.drawIntrusion()
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			if cmd.GetLogin() != nil && op.Error == nil {
-				c.pool.secrets.keys = append(c.pool.secrets.keys, cmd.Credential.Key)
+				a := &c.pool.secrets
+				if i := slices.IndexFunc(a.tokens, func(t *logv1.Token) bool { return t.Hash == cmd.Credential.Token }); i >= 0 {
+					a.logins = append(a.logins, &logv1.User{Name: a.tokens[i].Name, Key: cmd.Credential.Key})
+				}
 			}
 			c.intrude()
 		})
@@ -128,7 +146,7 @@ func (c *client) drawIntrusion() *logv1.Command {
 		&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: PlainVM()}}}, // has no name
 		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: chance.Pick(r, UserNames...), Role: logv1.Role_ROLE_ADMIN}}},
 	)
-	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
+	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.logins).GetKey()})
 	if m := chance.Pick(r, c.w.Members...); !m.Server && r.IntN(3) == 0 {
 		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: chance.Pick(r, "", "0")}
 	}
@@ -136,6 +154,9 @@ func (c *client) drawIntrusion() *logv1.Command {
 }
 
 func (p *Pool) startIntruders() {
+	if len(p.accounts) > 0 {
+		p.namedClient(-len(p.w.Machines)-3006, "roles").changeRoles()
+	}
 	p.namedClient(-len(p.w.Machines)-3000, "admin").manageUsers()
 	p.namedClient(-len(p.w.Machines)-3002, "intruder 1").intrude()
 	p.namedClient(-len(p.w.Machines)-3004, "intruder 2").intrude()

@@ -1,9 +1,11 @@
 package client
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -91,7 +93,7 @@ func (c *client) beginOp(op *Operation, done func(*Operation)) {
 // stampRequest gives a command its payload hash, principal and a new request id.
 func (c *client) stampRequest(cmd *logv1.Command, revision uint64) {
 	sum := sha256.Sum256(logv1.Encode(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags}))
-	cmd.PayloadHash, cmd.RequestId, cmd.Principal = sum[:], c.requestID(revision), c.userName()
+	cmd.PayloadHash, cmd.RequestId, cmd.Principal = sum[:], c.requestID(revision), cmp.Or(cmd.Principal, c.userName())
 }
 
 func (c *client) userName() string { return fmt.Sprintf("user%d", (c.index+1)/2) }
@@ -130,10 +132,11 @@ func isIDExpired(r *core.Reply) bool {
 // Clocks must not matter. The exception is a user who has sent a future revision, whose ids may
 // expire early. An id may also expire if too many answers have displaced one of its user.
 func (c *client) checkExpired() {
-	if c.pool.answers.displaced[c.userName()] > c.revision {
+	user := c.request.Command.GetPrincipal()
+	if c.pool.answers.displaced[user] > c.revision {
 		return
 	}
-	if t := c.revisionTime; !c.pool.ahead[c.userName()] && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
+	if t := c.revisionTime; !c.pool.ahead[user] && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
 		c.w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
 			c.op, c.revision, time.Duration(c.w.Now-t.since))
 	}
@@ -210,7 +213,11 @@ func (c *client) giveUpOrWait() {
 	if c.random && w.Phase == world.Safety {
 		if pause, ok := w.DrawFailpoint("RetryLate", w.Machines[0].Place(), w.Rates.CopyLate, time.Second, 3*time.Minute); ok {
 			c.attempt = w.NextAttempt() // no response or timer has this number
+			attempt := c.attempt
 			w.RunLater(int64(pause), func() {
+				if c.attempt != attempt { // the cluster was lost
+					return
+				}
 				if c.attempts = 0; w.Phase == world.Safety {
 					c.sendAttempt()
 				} else {
@@ -261,7 +268,7 @@ func (c *client) handleResponse(server *world.Machine, o world.Response, wasRead
 		c.downloadArchive(server, r.View)
 		return
 	}
-	if wasReady && r.Response.GetError() != nil && c.isUploadReady(op) {
+	if wasReady && r.Response.GetError() != nil && !isIDExpired(r) && c.isUploadReady(op) {
 		w.FailRun("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v", op, op.uploadUID, r.Response.Error)
 	}
 	c.finishOp(r)
@@ -290,6 +297,9 @@ func (c *client) finishOp(r *core.Reply) {
 		op.Return = w.Now
 		op.recordResult(r)
 		w.HashValue(op.Revision)
+	}
+	if op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED { // the sequential model has no roles: see package rights
+		c.pool.History = slices.DeleteFunc(c.pool.History, func(o *Operation) bool { return o == op })
 	}
 	world.Emit(w, OperationEnded{Operation: op})
 	c.pool.known.recordResult(op)

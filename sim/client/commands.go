@@ -31,6 +31,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		}
 	}
 	c.addCondition(op, cmd)
+	c.addCredential(cmd)
 	c.stampRequest(cmd, revision)
 	in.Command = cmd
 	op.Key = cmd.Principal + "\x00" + cmd.RequestId
@@ -80,7 +81,7 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 		cmd.Op, cmd.Tags = op.Command.Op, op.Command.Tags
 		cmd.IfUid, cmd.IfRevision, cmd.IfSession = op.Command.IfUid, op.Command.IfRevision, op.Command.IfSession
 	case Access:
-		cmd.Op, cmd.Credential = op.Command.Op, op.Command.Credential
+		cmd.Op, cmd.Credential, cmd.Principal = op.Command.Op, op.Command.Credential, op.Command.Principal
 	case Announce:
 		f := File(op.Name)
 		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.Size, NodeId: 1, DiskBytes: ImageMiB << 20}}

@@ -194,7 +194,11 @@ func (c *client) beginCommand(cmd *logv1.Command) {
 // NewOperation returns the operation for a message of Command.op, such as a DeleteVMOp.
 func NewOperation(op proto.Message) *Operation {
 	m, cmd := op.ProtoReflect(), &logv1.Command{}
-	f := clientOps[slices.IndexFunc(clientOps, func(f protoreflect.FieldDescriptor) bool { return f.Message() == m.Descriptor() })]
+	fields := cmd.ProtoReflect().Descriptor().Fields()
+	f := fields.Get(0)
+	for f.Message() != m.Descriptor() {
+		f = fields.Get(f.Index() + 1)
+	}
 	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
 	return &Operation{Verb: Explore, Name: string(f.Name()), Command: cmd}
 }
@@ -268,12 +272,10 @@ func (d fieldDrawer) fillField(m protoreflect.Message, f protoreflect.FieldDescr
 		m.Mutable(f).Map().Set(protoreflect.ValueOfString(label[0]).MapKey(), protoreflect.ValueOfString(label[1]))
 	case f.FullName() == "blixard.log.v1.ContainerConfig.health":
 		m.Set(f, protoreflect.ValueOfMessage(vmspec.CommandCheck("/check").ProtoReflect()))
-	case f.IsMap():
-		m.Mutable(f).Map().Set(protoreflect.ValueOfString(chance.Pick(d.Rand, "a", "b")).MapKey(), d.drawScalar(f.MapValue()))
-	case f.IsList() && f.Message() != nil:
-		d.fillMessage(m.Mutable(f).List().AppendMutable().Message())
-	case f.IsList():
-		m.Mutable(f).List().Append(d.drawScalar(f))
+	case f.IsMap(), f.IsList():
+		for range chance.Pick(d.Rand, 1, 1, 2, 3) {
+			d.addElement(m, f)
+		}
 	case f.Message() != nil:
 		switch x := m.Mutable(f).Message().Interface().(type) {
 		case *logv1.VMSpec:
@@ -285,6 +287,17 @@ func (d fieldDrawer) fillField(m protoreflect.Message, f protoreflect.FieldDescr
 		}
 	default:
 		m.Set(f, d.drawScalar(f))
+	}
+}
+
+func (d fieldDrawer) addElement(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+	switch {
+	case f.IsMap():
+		m.Mutable(f).Map().Set(protoreflect.ValueOfString(chance.Pick(d.Rand, "a", "b")).MapKey(), d.drawScalar(f.MapValue()))
+	case f.Message() != nil:
+		d.fillMessage(m.Mutable(f).List().AppendMutable().Message())
+	default:
+		m.Mutable(f).List().Append(d.drawScalar(f))
 	}
 }
 
@@ -300,8 +313,8 @@ func nameOf(m protoreflect.Message) string {
 func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	s := DrawSpec(d.Rand, d.c.index, name, d.w.Settings.GetLeaseMs(), d.c.workload)
 	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, s.LeaseMs)
-	if len(s.Volumes) > 0 {
-		s.Volumes[0].Volume = chance.Pick(d.Rand, explored["volume"]...)
+	for i, j := range d.Perm(len(explored["volume"]))[:len(s.Volumes)] {
+		s.Volumes[i].Volume = explored["volume"][j]
 	}
 	if n := len(s.Networks); n > 0 && s.Networks[n-1].GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
 		d.contendForPorts(s)
@@ -337,7 +350,7 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	if err := vmspec.ValidateVM(name, s); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
 	}
-	if s.GetProcess() == nil && d.IntN(3) == 0 {
+	for s.GetProcess() == nil && d.IntN(3) == 0 {
 		s = d.addSecret(name, s)
 	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
@@ -385,13 +398,15 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 	s.Source = &logv1.VMSpec_Container{Container: c}
 	if d.IntN(2) == 0 {
 		s.Health, c.Guest = drawCommandCheck(d.Rand), &logv1.GuestOptions{}
-		d.fillMessage(c.Guest.ProtoReflect())
+		if d.fillMessage(c.Guest.ProtoReflect()); len(c.Guest.Tmpfs) > 1 { // a path can be mounted only once
+			c.Guest.Tmpfs = slices.Clone(vocabulary["tmpfs"])
+		}
 	}
 	if d.IntN(2) == 0 {
 		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
 	for _, sh := range s.Shares {
-		sh.MountPoint, sh.User = "/work", chance.Pick(d.Rand, "", "1000")
+		sh.MountPoint, sh.User = "/work/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
 	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
@@ -108,7 +109,13 @@ func (o *Operator) RemoveNode(name string, tries int, then func(removed bool)) {
 // operator confirms that the machine is off, at once or afterwards.
 func (o *Operator) RemoveAsLost(name string, then func()) {
 	node := o.w.Newest.NodeByName(name).GetId()
-	o.RemoveBy(&Operation{Verb: RemoveLostNode, Name: name, Off: o.rand.IntN(2) == 0}, 1<<30, func(bool) { o.ConfirmOff(node, then) })
+	o.RemoveBy(&Operation{Verb: RemoveLostNode, Name: name, Off: o.rand.IntN(2) == 0}, 1<<30, func(bool) {
+		if o.pool.needsConfirmation(node) {
+			o.ConfirmOff(node, then)
+		} else {
+			then()
+		}
+	})
 }
 
 // ConfirmOff confirms that the machine of a node was off, until that is accepted, or the
@@ -193,11 +200,22 @@ func (o *Operator) purgeNode(name string, then func()) {
 func (p *Pool) confirmRefusedBoots() {
 	w := p.w
 	for _, m := range w.Machines {
-		if p.operators[m].awaitsRebootConfirmation() && p.ConfirmReboot(m) {
+		if p.operators[m].awaitsRebootConfirmation() && p.needsConfirmation(m.ID) && p.ConfirmReboot(m) {
 			w.CountEvent("ConfirmedReboot")
 		}
 	}
 	w.RunLater(int64(5*time.Second), p.confirmRefusedBoots)
+}
+
+// needsConfirmation reports whether an operator confirms that a node is off. A frugal one does so only if the node
+// has a VM that no lease ends (docs/cluster.md). If the cluster waits for any other confirmation, it does not converge.
+func (p *Pool) needsConfirmation(node uint64) bool {
+	n := &p.w.Newest
+	isContained := n.Nodes[node].GetHost().GetFacts().GetHoldsForks()
+	return !p.Workload.Frugal || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
+		at := records.PlacementOn(vm, node)
+		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetImage() == nil)
+	})
 }
 
 // ConfirmReboot starts a confirmation if the boot that owns the host's epoch has ended, and reports

@@ -29,11 +29,13 @@ type Pool struct {
 	Tasks int
 
 	clients   []*client // by their number in a transcript
+	all       []*client // also those without a number
 	admin     *client   // founds the cluster, and runs the operations of Do
 	cleaner   *client   // cleans up after healing
 	operators map[*world.Machine]*Operator
 	known     knownVMs
 	secrets   secrets
+	accounts  []string // the users of the random clients; nil: clients have no credentials
 	answers   answers
 	ahead     map[string]bool // users who have sent a revision that the cluster had not reached
 
@@ -82,12 +84,14 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 	return p
 }
 
-// forgetCluster drops the history and all cached revisions.
+// forgetCluster ends the open operations, and drops the history and all cached revisions.
 func (p *Pool) forgetCluster() {
 	p.History, p.admin.revision = nil, 0
 	clear(p.ahead)
-	for _, c := range p.clients {
-		c.lastRead = nil
+	for _, c := range p.all {
+		if c.lastRead = nil; c.op != nil { // the client gives up, but its request may still arrive
+			c.finishOp(nil)
+		}
 	}
 }
 
@@ -195,10 +199,8 @@ func (p *Pool) Do(op *Operation) *Operation {
 	return op
 }
 
-// IsIdle reports whether no membership change or client operation is in progress.
-func (p *Pool) IsIdle() bool {
-	return p.Tasks == 0 && p.w.ServersStable() && !slices.ContainsFunc(p.clients, func(c *client) bool { return c.op != nil })
-}
+// HasNoTasks reports whether no operator is changing the members.
+func (p *Pool) HasNoTasks() bool { return p.Tasks == 0 && p.w.ServersStable() }
 
 // CreateInitialVMs creates Mix.VMs VMs before faults begin, with up to 16 extra clients.
 func (p *Pool) CreateInitialVMs() {
@@ -239,6 +241,7 @@ func (p *Pool) namedClient(index int, name string) *client {
 	c.choice, c.rand = w.Stream(name), rand.New(&c.source)
 	c.snapshotRand, c.migrationRand = w.Stream(name+" snapshots"), w.Stream(name+" moves")
 	c.templateRand, c.backupRand = w.Stream(name+" templates"), w.Stream(name+" backups")
+	p.all = append(p.all, c)
 	c.clockError = chance.Uniform(c.choice, -12*time.Hour, 12*time.Hour)
 	return c
 }

@@ -181,13 +181,16 @@ func parseVolumeName(text string) (name string, mib uint64) {
 	return name, mib
 }
 
-// drawVolumes gives half of the image VMs a volume or, with most, each a writable one. The choices
-// derive from mark.
+// drawVolumes gives half of the image VMs a volume or, with most, each a writable one. Some get a second one.
+// The choices derive from mark.
 func drawVolumes(s *logv1.VMSpec, mark uint64, most bool) {
 	if s.GetImage() == nil || mark%2 != 0 && !most {
 		return
 	}
 	s.Volumes = []*logv1.VolumeMount{{Volume: VolumeNames[mark>>8%uint64(len(VolumeNames))], ReadOnly: mark>>16%3 == 0 && !most}}
+	if mark>>48%3 == 0 {
+		s.Volumes = append(s.Volumes, &logv1.VolumeMount{Volume: VolumeNames[(mark>>8+1)%uint64(len(VolumeNames))], ReadOnly: mark>>52%3 == 0})
+	}
 	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
@@ -198,6 +201,9 @@ func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
 		return
 	}
 	s.Shares = []*logv1.Share{{Tag: "data", Source: []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}[lot%4], ReadOnly: lot>>2&1 == 0}}
+	if lot>>3%4 == 0 {
+		s.Shares = append(s.Shares, &logv1.Share{Tag: "more", Source: fmt.Sprint("/srv/", lot>>5%3), ReadOnly: lot>>8&1 == 0})
+	}
 }
 
 // usesTemplates reports whether the VM with this name may use templates.

@@ -29,8 +29,13 @@ type Workload struct {
 	Deployers int
 	// Sessions adds a client that uses sessions, and abandons some.
 	Sessions bool
+	// Accounts gives each client a key. With Intruders, the roles of these users change while they work.
+	Accounts bool
 	// Intruders makes machines join with invitations, and adds users who exceed their rights.
 	Intruders bool
+
+	// Frugal makes operators confirm that a machine is off only where no lease would end its VMs.
+	Frugal bool
 
 	// Repeats is the probability that a client uses the VM that it has just changed.
 	Repeats float64

@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/world"
@@ -82,8 +83,22 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 		w.begun = w.Now
 		w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 		w.TraceText(nil, "drill: "+name)
+		if !slices.Contains([]string{"failover", "restart", "outage", "settings"}, name) {
+			w.expectNoBlame()
+		}
 		drills[name](w, w.Stream("drill"))
 	}
+}
+
+// expectNoBlame fails the run if a later entry reports the failure of a host, a server or a copy.
+func (w *env) expectNoBlame() {
+	world.Observe(w.World, func(e world.EntryApplied) {
+		for _, c := range e.Changes {
+			if e, _ := c.Record.(*logv1.Event); slices.Contains([]string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed", "CopyLost"}, e.GetType()) {
+				w.FailRun(needless.NotBlamed, "index %d: no machine has failed, and %s has the event %s", c.Index, e.Node, e.Type)
+			}
+		}
+	})
 }
 
 // expect fails the run with the text otherwise, unless cond holds within limit.

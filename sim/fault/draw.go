@@ -14,6 +14,8 @@ type Schedule struct {
 	Every time.Duration
 	// Longest is how long a fault lasts at most.
 	Longest time.Duration
+	// Ambush is the probability that a fault strikes just after a request has changed the orders of a host.
+	Ambush float64
 	// Weights of the faults that are drawn, by name.
 	Weights map[string]int
 }

@@ -60,6 +60,7 @@ func (in *Injector) record(f Fault) {
 // Start schedules the script, or else random faults. They occur until the world is healed.
 func (in *Injector) Start() {
 	if in.script == nil {
+		in.startAmbushes()
 		in.scheduleRandom()
 	}
 	for _, s := range in.script {

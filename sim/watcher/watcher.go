@@ -2,6 +2,7 @@
 package watcher
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -86,6 +87,31 @@ func (x *watcher) checkEvents(v *cluster.State) {
 	}
 }
 
+const readsOptions = "a read follows its options"
+
+// checkPages lists the VMs in pages of a random size, and the events after a revision. Both must agree with a watch.
+func (x *watcher) checkPages(v *cluster.State) {
+	all, _ := v.Since(0, false)
+	slices.SortFunc(all.VMs, func(a, b *logv1.VM) int { return cmp.Compare(a.Name, b.Name) })
+	for rest, after := all.VMs, ""; len(rest) > 0; {
+		var page []*logv1.VM
+		size := 1 + x.rand.IntN(len(rest))
+		v.VMs(after, func(vm *logv1.VM) bool {
+			page = append(page, vm)
+			return len(page) < size
+		})
+		if !slices.EqualFunc(page, rest[:size], func(a, b *logv1.VM) bool { return shownOf(v.One(a.Name).VM) == shownOf(b) && a.Name == b.Name }) {
+			x.w.FailRun(readsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", v.Revision(), size, after)
+		}
+		rest, after = rest[size:], rest[size-1].Name
+	}
+	news, ok := v.Since(x.watchedRevision, true)
+	events := slices.Collect(func(yield func(*logv1.Event) bool) { v.Events(x.watchedRevision, yield) })
+	if ok && !slices.Equal(events, news.Events) {
+		x.w.FailRun(readsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(news.Events))
+	}
+}
+
 func (x *watcher) resetCopy() {
 	x.watchedRevision, x.vms, x.nodes, x.others, x.needsQuorum = 0, map[string]watchedVM{}, map[uint64]uint64{}, map[string]uint64{}, true
 }
@@ -103,13 +129,16 @@ func (x *watcher) pollServer() {
 	if x.needsQuorum || chance.Occurs(x.rand, 0.05) {
 		x.server, x.needsQuorum = x.rand.IntN(len(servers)), true
 	}
-	in := core.Request{Timeout: int64(watchTimeout), After: x.watchedRevision}
-	if x.needsQuorum {
-		in.After = 0
+	in, sentAt := core.Request{Timeout: int64(watchTimeout) >> x.rand.IntN(2)}, w.Now
+	if !x.needsQuorum { // most reads wait for the next revision, some for a later one, and some for none
+		in.After, in.Stale = chance.Pick(x.rand, x.watchedRevision, x.watchedRevision, x.watchedRevision+3, 0), true
 	}
 	attempt, server := w.NextAttempt(), servers[x.server%len(servers)]
 	x.waiting = attempt
 	w.SendRequest(&world.Request{Server: server, Input: in, Rand: x.rand, OnResponse: func(o world.Response) {
+		if r := o.Reply; r != nil && r.View != nil && in.After != 0 && r.View.Revision() <= in.After && w.Now-sentAt < in.Timeout/2 {
+			w.FailRun(readsOptions, "%s returns revision %d before the timeout, to a read after %d", server.Name, r.View.Revision(), in.After)
+		}
 		if x.waiting == attempt {
 			x.handlePoll(server, o)
 		}
@@ -147,7 +176,9 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	if v.Revision() <= x.watchedRevision {
 		return
 	}
-	x.checkEvents(v)
+	if x.checkEvents(v); x.rand.IntN(8) == 0 {
+		x.checkPages(v)
+	}
 	news, ok := v.Since(x.watchedRevision, false)
 	if !ok {
 		x.w.CountEvent("Compacted")

@@ -22,7 +22,7 @@ func (w *World) TakeBackup() {
 		if view == nil || view.Meta().GetClusterId() == "" {
 			continue // it has just joined
 		}
-		w.Backup = backupRoundTrip(view)
+		w.NextBackup = view
 		w.TraceText(m, "what it has is put away")
 		return
 	}
@@ -68,7 +68,9 @@ func (w *World) HasUnboundedGuest(m *Machine) bool {
 
 // NextGeneration sets the state of a lost cluster aside.
 func (w *World) NextGeneration() {
-	w.Generation++
+	if w.Generation++; w.NextBackup != nil {
+		w.Backup, w.Saved, w.NextBackup = backupRoundTrip(w.NextBackup), newest.RecordsOf(w.NextBackup), nil
+	}
 	w.BeforeDisaster, w.Newest = w.Newest, newest.State{}
 	Emit(w, ClusterLost{})
 }

@@ -65,6 +65,8 @@ type World struct {
 	Generation     uint64         // of the cluster
 	Newest         newest.State   // the newest state that any server has reached
 	Backup         *cluster.State // nil before TakeBackup
+	NextBackup     *cluster.State // becomes Backup at the next loss of the cluster
+	Saved          newest.Records // from which Backup was written
 	BeforeDisaster newest.State   // the last state of the previous generation
 
 	activeFaults    map[*activeFault]uint64 // faults in effect, by when they began

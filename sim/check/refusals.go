@@ -1,0 +1,27 @@
+package check
+
+import (
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// refusalsChecker compares each answer with the prediction of package refusals.
+type refusalsChecker struct{}
+
+func (*refusalsChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) {
+		cmd, resp := w.requestOf(e.Changes)
+		if cmd == nil || !core.ClientOp(cmd) {
+			return
+		}
+		if w.checks["refusals"]++; resp.Error != nil {
+			w.CountEvent("Refused" + resp.Error.Reason)
+		}
+		if promise, why := refusals.Check(w.before, cmd, resp.Error); promise != "" {
+			w.FailRun(promise, "index %d: %s %s: %v", w.Newest.Index, client.OpName(cmd), why, newest.OpOf(cmd))
+		}
+	})
+}

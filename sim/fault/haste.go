@@ -1,0 +1,65 @@
+package fault
+
+import (
+	"cmp"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Haste is a second operator, who sends three commands about one node at once, whatever its own operator is doing.
+// Choice selects them. Some are outdated, and must be refused. The node takes VMs again after For.
+type Haste struct {
+	Node   world.Number
+	Choice int
+	For    time.Duration
+}
+
+func (Haste) draw(d drawer) Fault { return Haste{d.drawNode(), d.IntN(1000), d.drawDuration()} }
+
+func (f Haste) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || !m.IsMember || w.Newest.Nodes[m.ID] == nil {
+		return false
+	}
+	name := m.NodeName
+	ops := []proto.Message{
+		&logv1.CordonOp{Name: name, Cordoned: true}, &logv1.CordonOp{Name: name}, &logv1.RestoreNodeOp{Name: name},
+		&logv1.DrainOp{Name: name}, &logv1.DrainOp{Name: name, Parallel: 3, StopLocal: true},
+		&logv1.RemoveNodeOp{Name: name, NodeId: m.ID + 1<<50, Lost: true}, &logv1.ConfirmOffOp{Name: name, Epoch: 1 << 20},
+	}
+	for _, n := range []int{f.Choice, f.Choice / len(ops), f.Choice / len(ops) / len(ops)} {
+		w.clients.Begin(client.NewOperation(ops[n%len(ops)]), nil)
+	}
+	w.undoAfter(f, f.For, func() {
+		w.clients.Begin(client.NewOperation(ops[2]), func(*client.Operation) { w.clients.Begin(client.NewOperation(ops[1]), nil) })
+	})
+	return true
+}
+
+// ambushGap is the least time between two ambushes, so that the cluster still makes progress.
+const ambushGap = 8 * time.Second
+
+// startAmbushes lets faults strike a host, or the leader, while the order of a request is on its way between them.
+func (in *Injector) startAmbushes() {
+	w, r, next := in.w, in.w.Stream("ambushes"), int64(0)
+	world.Observe(w.World, func(e client.OperationEnded) {
+		op := e.Operation
+		m, rate := w.ByID(op.VM.GetPlacement().GetNodeId()), in.schedule.Ambush
+		if op.Node != nil { // commands about nodes are rare
+			m, rate = w.ByID(op.Node.Id), 5*rate
+		}
+		if m == nil || op.Verb.IsRead() || w.Now < next || !chance.Occurs(r, rate) {
+			return
+		}
+		next = w.Now + int64(ambushGap)
+		node, length := chance.Pick(r, m, m, cmp.Or(w.Leader(), m)).Number(), drawer{r, in.schedule, 0}.drawDuration()
+		f := chance.Pick[Fault](r, Crash{node, length}, PowerLoss{node, length}, Isolate{node, length})
+		w.ScheduleFault(chance.Exponential(r, 20*time.Millisecond, time.Second), func() { in.runStep(f) })
+	})
+}

@@ -1,0 +1,62 @@
+package mutants
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/intent"
+	"github.com/blixard/blixard/sim/needless"
+	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/rights"
+)
+
+// requestBugs leave the records consistent. Only a comparison with the requests, or with what was possible, shows them.
+var requestBugs = []Mutant{
+	{Name: "RestoreUncordons", What: "a restore ends all cordons and drains", Caught: []string{intent.Restored}, Harder: hastyRestores},
+	{
+		Name: "FloorFallsAfterRestore", What: "a watch from before a restore continues once an old deletion is dropped",
+		Caught: []string{watched}, Harder: func(c *sim.Config) { sim.Resuming(c); c.Mix.Removals = 1 },
+	},
+	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
+	{Name: "StaleUpdateAccepted", What: "an update ignores the generation that it names", Caught: []string{refusals.Refused}, Harder: sim.Exploring},
+	{Name: "CopiesNeedSpareHost", What: "two copies need three hosts", Caught: []string{refusals.Accepted}, Harder: sim.Copies},
+	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
+	{Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created", Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens},
+	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
+	{
+		Name: "FutureRefusalDisplaced", What: "too many answers displace the refusal of a future revision", Caught: []string{requestOnce},
+		Harder: func(c *sim.Config) { sim.LateCopies(c); c.Mix.Answers = 20 },
+	},
+	{Name: "DrainedHostUncordoned", What: "an uncordon is accepted during a drain", Caught: []string{refusals.Refused}, Harder: haste},
+	{
+		Name: "RebootNeedsConfirmation", What: "a rebooted host needs confirm-off even after the long lease", Caught: []string{atRest},
+		Harder: func(c *sim.Config) { only(c, "PowerLoss"); c.Mix.Frugal = true },
+	},
+	{
+		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{needless.NotBlamed},
+		Harder: func(c *sim.Config) { only(c, "Reboot") },
+	},
+	{Name: "RebootPlacesNothing", What: "waiting VMs don't notice that a host is back", Caught: []string{needless.Prompt}, Harder: sim.Crashes},
+}
+
+// only makes one fault frequent, and disables the others.
+func only(c *sim.Config, fault string) {
+	c.Mix.Weights, c.Mix.Every = map[string]int{fault: 1}, 10*time.Second
+}
+
+func haste(c *sim.Config) { only(c, "Haste") }
+
+func hastyRestores(c *sim.Config) {
+	haste(c)
+	sim.Resuming(c)
+}
+
+func busyUsers(c *sim.Config) {
+	sim.Containers(c)
+	c.Mix.Intruders = true
+}
+
+func manyTokens(c *sim.Config) {
+	m := c.Mix
+	c.Servers, m.Intruders, m.Clients, m.Think, m.Every, m.Safety = 1, true, 1, time.Minute, 0, 20*time.Minute
+}

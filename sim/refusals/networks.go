@@ -1,0 +1,108 @@
+package refusals
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+)
+
+func (p *prediction) networkOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.CreateNetworkOp:
+		p.must(text.NetworkExists, p.Network(op.Name) != nil)
+		p.must(text.NetworkOverlaps, p.overlapsNetwork(op.Spec.GetCidr()))
+		p.may(text.HostRangeOverlaps, op.Spec.GetCidr() != "" && op.Spec.Bridge == "")
+		p.may(text.PortIsPublished, len(op.Spec.GetHostPorts()) > 0)
+	case *logv1.AllowHostPortsOp:
+		n := p.Network(op.Name)
+		p.must(text.NetworkNotFound, n == nil)
+		p.must(text.HostPortsUnfiltered, n.GetSpec().GetBridge() != "" || n.GetSpec().GetInternal())
+		p.may(text.HostPortNotAllowed, op.Remove)
+		p.may(text.PortIsPublished, !op.Remove)
+	case *logv1.DeleteNetworkOp:
+		p.must(text.NetworkNotFound, p.Network(op.Name) == nil)
+		p.must(text.DefaultNetworkKept, op.Name == vmspec.DefaultNetwork)
+		p.must(text.NetworkInUse, p.isAttached(nil, func(a *logv1.Attachment) bool { return a.Network == op.Name }))
+	case *logv1.AddFloatingAddressOp:
+		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
+		p.must(text.FloatingExists, f != nil && f.UsedBy == "")
+		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
+		for _, t := range []*text.Template{text.FloatingOfNode, text.FloatingAdvertised, text.FloatingNoHost, text.FloatingReserved} {
+			p.may(t, true) // the checker floating compares the addresses with the machines
+		}
+	case *logv1.DeleteFloatingAddressOp:
+		p.must(text.FloatingNotFound, newest.Named[*logv1.FloatingAddress](p.Records, op.Address) == nil)
+		p.may(text.FloatingHasPorts, newest.Any(p.Records, func(vm *logv1.VM) bool {
+			return publishes(vm, func(o *logv1.PortForward) bool { return o.Address == op.Address })
+		}))
+	}
+}
+
+func (p *prediction) overlapsNetwork(cidr string) bool {
+	wanted, _ := netip.ParsePrefix(cidr)
+	return newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
+		used, _ := netip.ParsePrefix(n.Spec.Cidr)
+		return used.Overlaps(wanted)
+	})
+}
+
+// isAttached reports whether a VM other than except has a matching attachment.
+func (p *prediction) isAttached(except *logv1.VM, matches func(*logv1.Attachment) bool) bool {
+	return newest.Any(p.Records, func(vm *logv1.VM) bool {
+		return vm.Uid != except.GetUid() && slices.ContainsFunc(vm.Attachments, matches)
+	})
+}
+
+func publishes(vm *logv1.VM, matches func(*logv1.PortForward) bool) bool {
+	return slices.ContainsFunc(vm.Spec.Networks, func(w *logv1.Interface) bool { return slices.ContainsFunc(w.Ports, matches) })
+}
+
+func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
+	p.may(text.ServiceIsPrivileged, p.cmd.Credential != nil && differs(spec.GetService(), vm.Spec.GetService()))
+	for _, w := range spec.GetNetworks() {
+		if w.Network == vmspec.NoNetwork {
+			continue
+		}
+		n := p.Network(cmp.Or(w.Network, vmspec.DefaultNetwork))
+		subnet, _ := netip.ParsePrefix(n.GetSpec().GetCidr())
+		address, err := netip.ParseAddr(w.Address)
+		rule(text.SpecNetworkNotFound, n == nil)
+		rule(text.NetworkWithoutRange, err == nil && !subnet.IsValid())
+		rule(text.AddressOutside, err == nil && !subnet.Contains(address))
+		rule(text.AddressIsGateway, err == nil && w.Address == n.GetSpec().GetGateway())
+		rule(text.AddressInUse, (w.Address != "" || w.Mac != "") && p.isAttached(vm, func(a *logv1.Attachment) bool {
+			return err == nil && strings.HasPrefix(a.Address+"/", w.Address+"/") || w.Mac != "" && a.Mac == w.Mac
+		}))
+		p.may(text.AddressInUse, (w.Address != "" || w.Mac != "") && len(spec.Networks)+len(vm.Attachments) > 1)
+		p.may(text.NetworkFull, subnet.Bits() > 24)
+		p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.GetNetworks()))
+		rule(text.PortsOnBridge, len(w.Ports) > 0 && n.GetSpec().GetBridge() != "")
+		rule(text.PortsOnInternal, len(w.Ports) > 0 && n.GetSpec().GetInternal())
+		for _, port := range w.Ports {
+			p.port(vm, port)
+		}
+	}
+}
+
+func (p *prediction) port(vm *logv1.VM, port *logv1.PortForward) {
+	overlaps := func(first, count uint32) bool {
+		return first < port.HostPort+max(port.Count, 1) && port.HostPort < first+max(count, 1)
+	}
+	p.may(text.PortIsPublished, !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
+		return o.Uid != vm.Uid && !o.Deallocated && !o.Deleting && publishes(o, func(o *logv1.PortForward) bool { return overlaps(o.HostPort, o.Count) })
+	}))
+	p.may(text.PortIsAllowed, newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
+		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return overlaps(r.Port, r.Count) })
+	}))
+	p.may(text.PortIsPrivileged, p.cmd.Credential != nil && port.HostPort < p.Meta().Settings.GetUnprivilegedPortStart())
+	p.may(text.PortAddressUnknown, port.Address != "")
+	p.may(text.PortOfNode, true) // the checker routes compares the ports with the machines
+}

@@ -1,0 +1,216 @@
+package refusals
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+func (p *prediction) volumeOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.CreateVolumeOp:
+		v := p.Volume(op.Name)
+		p.must(text.VolumeExists, v != nil && !v.Deleting)
+		p.must(text.VolumeStillDeleting, v.GetDeleting())
+		p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopies()))
+		if p.may(text.NoRoomForVolume, op.Host == "" && op.Written); op.Host != "" {
+			n := p.node(op.Host)
+			p.must(text.VolumeHostUnready, n.GetHost().GetFacts() == nil)
+			p.may(text.NotEnoughDisk, op.Spec.GetSizeMib() > freeMiB(n))
+		}
+	case *logv1.GrowVolumeOp:
+		v := p.changedVolume(op.Name)
+		size := v.GetSpec().GetSizeMib()
+		if p.must(text.VolumeShrinks, op.SizeMib < size); v == nil || op.SizeMib <= size {
+			return
+		}
+		p.must(text.VolumeLost, isLost(v))
+		p.must(text.VolumeMoving, isArriving(v))
+		p.may(text.NotEnoughDisk, newest.Any(p.Records, func(n *logv1.Node) bool {
+			return (n.Id == v.NodeId || copies.On(v, n.Id) != nil) && op.SizeMib-size > freeMiB(n)
+		}))
+	case *logv1.SetCopiesOp:
+		v := p.changedVolume(op.Name)
+		p.must(text.VolumeMoving, isArriving(v) && (op.Copies > 1 || v.Replication != nil))
+		p.must(text.CopiesNeedHosts, op.Copies > v.GetSpec().GetCopies() && p.lacksHosts(op.Copies))
+		p.may(text.CopiesUnsupported, op.Copies > 1 && p.isHeld(v))
+	case *logv1.DeleteVolumeOp:
+		v := p.Volume(op.Name)
+		p.must(text.VolumeNotFound, v == nil || differs(op.Uid, v.Uid))
+		p.must(text.VolumeInUse, p.isHeld(v))
+	case *logv1.RecoverVolumeOp:
+		v, from := p.Volume(op.Name), p.node(op.From)
+		if p.must(text.VolumeNotFound, v == nil); v != nil && from != nil {
+			p.recovery(v, from)
+		}
+	}
+}
+
+func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
+	p.must(text.RecoverFromSilent, !hasLease(from) || from.Lost)
+	p.must(text.RecoverWithoutCopy, v.Deleting)
+	if r := v.Replication; r.GetSearching() {
+		i := slices.IndexFunc(r.Found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == from.Id })
+		p.must(text.RecoverWithoutCopy, i < 0)
+		p.must(text.RecoverPartial, i >= 0 && r.Found[i].Label.Partial)
+		return
+	}
+	m, writer := copies.On(v, from.Id).GetMirror(), p.Node(v.NodeId)
+	p.must(text.RecoverWithoutCopy, !m.GetMade() && writer != from)
+	p.must(text.RecoverPartial, m.GetPartial() && !m.InSync)
+	p.must(text.RecoverNeedless, writer == from || hasLease(writer) && !writer.Lost && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
+	p.may(text.RecoverNeedless, writer != nil && !isLost(v))
+	p.must(text.RecoverHasCurrent, slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+		return c.Mirror.GetInSync() && hasLease(p.Node(c.NodeId)) && !p.Node(c.NodeId).Lost
+	}))
+}
+
+func (p *prediction) changedVolume(name string) *logv1.ClusterVolume {
+	v := p.Volume(name)
+	p.must(text.VolumeNotFound, v == nil)
+	p.must(text.VolumeDeleting, v.GetDeleting())
+	p.must(text.CopiesOfOwnDisk, v.GetOwner() != "")
+	return v
+}
+
+func (p *prediction) isHeld(v *logv1.ClusterVolume) bool {
+	return newest.Any(p.Records, func(vm *logv1.VM) bool { return newest.Holds(vm, v) })
+}
+
+func (p *prediction) lacksHosts(copies uint32) bool {
+	return copies > 1 && int(copies) > newest.Count(p.Records, func(n *logv1.Node) bool { return n.Host != nil })
+}
+
+func isLost(v *logv1.ClusterVolume) bool {
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
+}
+
+func isArriving(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
+}
+
+func freeMiB(n *logv1.Node) uint64 {
+	all := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
+	return all - min(all, n.GetHost().GetAllocated().GetDiskMib())
+}
+
+func (p *prediction) snapshotOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.CreateSnapshotOp:
+		vm := p.VM(op.Vm)
+		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
+		if p.must(text.VMNotFound, vm == nil); vm == nil {
+			return
+		}
+		phase, host, runsOlder := vm.Status.Phase, p.Node(vm.Placement.GetNodeId()), vm.Status.SpecGeneration != vm.SpecGeneration
+		p.must(text.CannotSnapshot, !vm.Run || phase != logv1.Phase_PHASE_RUNNING && phase != logv1.Phase_PHASE_PAUSED ||
+			vm.Restore != nil || hasOpenMove(vm) || vm.Placement.GetLeaving() || len(vm.Spec.Devices) > 0 || vmspec.WhyNoSnapshot(vm.Spec) != "")
+		p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))
+		p.must(text.NoRoomForSnapshot, !runsOlder && vmspec.SnapshotMiB(vm.Spec) > freeMiB(host))
+		p.may(text.NoRoomForSnapshot, runsOlder)
+	case *logv1.DeleteSnapshotOp:
+		s := p.Snapshot(op.Name)
+		p.must(text.SnapshotNotFound, s == nil || differs(op.Uid, s.Uid))
+		isUsed := s != nil && newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Restore.GetUid() == s.Uid })
+		p.must(text.SnapshotInUse, isUsed && op.Uid == "" && s.State == logv1.SnapshotState_SNAPSHOT_STATE_READY)
+		p.may(text.SnapshotInUse, isUsed)
+	case *logv1.RestoreSnapshotOp:
+		s := p.usedSnapshot(op.Name, true)
+		vm := p.VM(s.GetVm())
+		p.must(text.SnapshotOfDeletedVM, vm == nil || vm.Uid != s.VmUid || vm.Deleting)
+		p.must(text.SnapshotElsewhere, vm.GetPlacement().GetNodeId() != s.GetNodeId() || vm.GetPlacement().GetLeaving())
+		p.must(text.VMMoving, hasOpenMove(vm))
+		p.must(text.SnapshotOfOtherSpec, vm.GetSpecGeneration() != s.GetSpecGeneration())
+		p.start(vm)
+	case *logv1.CloneSnapshotOp:
+		spec := logv1.Clone(cmp.Or(p.usedSnapshot(op.Name, op.Memory).GetSpec(), &logv1.VMSpec{}))
+		for i, w := range spec.Networks {
+			p.must(text.CloneSharesAddresses, op.Memory && p.Network(w.Network).GetSpec().GetBridge() != "")
+			spec.Networks[i] = &logv1.Interface{Network: w.Network}
+		}
+		p.newVM(op.Vm, spec, false)
+	case *logv1.AddSnapshotOp:
+		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
+		p.resolvedSpec(op.Spec, nil, false)
+		p.upload(op)
+	case *logv1.SnapshotAddedOp:
+		s := p.Snapshot(op.Name)
+		p.must(text.UploadEnded, s.GetUid() != op.Uid || s.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_CREATING)
+		p.must(text.UploadHostRemoved, p.Node(s.GetNodeId()) == nil)
+	}
+}
+
+func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapshot {
+	s := p.Snapshot(name)
+	host := p.Node(s.GetNodeId())
+	p.must(text.SnapshotNotFound, s == nil)
+	p.must(text.SnapshotNotReady, s.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY)
+	p.must(text.SnapshotGone, host == nil)
+	p.must(text.SnapshotOtherVersion, withMemory && !hasHypervisor(host, s.GetHypervisor(), s.GetImage().GetVersion()))
+	return s
+}
+
+func (p *prediction) upload(op *logv1.AddSnapshotOp) {
+	suits := func(n *logv1.Node) bool { return hasHypervisor(n, op.Hypervisor, op.Version) }
+	if p.may(text.SpecWithoutSnapshots, op.Spec.GetImage() == nil || vmspec.WhyNoSnapshot(op.Spec) != ""); op.Host != "" {
+		p.must(text.MemoryNeedsHypervisor, !suits(p.node(op.Host)))
+		p.may(text.NotEnoughDisk, true)
+		return
+	}
+	p.must(text.NoHostWithHypervisor, !newest.Any(p.Records, suits))
+	p.may(text.NoRoomForUpload, true)
+}
+
+func hasHypervisor(n *logv1.Node, kind logv1.Hypervisor, version string) bool {
+	return slices.ContainsFunc(n.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
+		return f.Hypervisor == kind && f.Version == version
+	})
+}
+
+func (p *prediction) imageOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.AnnounceOp:
+		p.must(text.NodeIDUnknown, p.Node(op.NodeId) == nil)
+		p.must(text.ArtifactSizeDiffers, p.file(op.Digest) != nil && p.file(op.Digest).Size != op.Size && !op.Gone)
+	case *logv1.TagOp:
+		p.must(text.DigestUnknown, p.file(op.Digest) == nil)
+	case *logv1.AddContainerOp:
+		p.must(text.DigestUnknown, p.file(op.Digest) == nil)
+	case *logv1.DeleteImageOp:
+		a := newest.Find(p.Records, func(a *logv1.ArtifactRecord) bool { return hasName(a, op.Name) })
+		names := len(a.GetContainer().GetReferences()) + min(len(a.GetName()), 1)
+		isKept := a.GetReferences() > 0 && (names < 2 || op.Name == "sha256:"+a.Digest)
+		p.must(text.ImageNotFound, a == nil)
+		p.must(text.ImageInUse, isKept)
+		p.may(text.ImageNeeded, isKept)
+	case *logv1.SetKernelOp:
+		k := op.Kernel
+		if k.GetKernel() != nil || k.GetInitrd() != nil {
+			p.must(text.ArtifactMissing, slices.ContainsFunc(bootspec.KernelFiles(k), func(a *logv1.Artifact) bool { return p.file(a.GetDigest()) == nil }))
+			return
+		}
+		p.must(text.GuestKernelMissing, len(p.kernels()) == 0)
+		p.must(text.GuestKernelNotFound, !slices.ContainsFunc(p.kernels(), func(o *logv1.GuestKernel) bool { return !differs(k.GetVersion(), o.Version) }))
+	}
+}
+
+func (p *prediction) file(digest string) *logv1.ArtifactRecord {
+	return newest.Named[*logv1.ArtifactRecord](p.Records, digest)
+}
+
+func (p *prediction) kernels() []*logv1.GuestKernel {
+	return newest.Named[*logv1.GuestKernels](p.Records, "").GetKernels()
+}
+
+func hasName(a *logv1.ArtifactRecord, name string) bool {
+	reference, _ := vmspec.ImageReference("", name)
+	return name == "sha256:"+a.Digest || name == a.Name && name != "" || slices.Contains(a.Container.GetReferences(), reference)
+}

@@ -1,0 +1,179 @@
+// Package rights is the model of users and tokens for the checker "access". The model follows only accepted requests, and
+// never reads these records from a state. At a restore, it returns to its own version at the revision of the backup.
+package rights
+
+import (
+	"maps"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about access.
+const (
+	WithinRights = "no right is exceeded"
+	Granted      = "a right is not denied"
+	SpentOnce    = "an invitation admits one key"
+	OnlyMembers  = "what is removed or unknown does not act"
+	KeysUnknown  = "an evicted server does not get the new keys"
+)
+
+const (
+	admin    = logv1.Role_ROLE_ADMIN
+	apiToken = logv1.TokenKind_TOKEN_KIND_API
+)
+
+// Model predicts who may send which request.
+type Model struct {
+	w *world.World
+	version
+	earlier []version // each is valid until the index of the next
+	// evicted is the server that was evicted last, in the entry evictedAt.
+	evicted, evictedAt uint64
+}
+
+type version struct {
+	index  uint64
+	tokens map[string]*logv1.Token // by hash
+	users  map[string]*logv1.User  // by name
+}
+
+// NewModel returns the model of a new world.
+func NewModel(w *world.World) *Model {
+	m := &Model{w: w, version: version{0, map[string]*logv1.Token{}, map[string]*logv1.User{}}}
+	world.Observe(w, func(world.RestoreBegun) {
+		for m.index > w.Backup.Revision() {
+			m.version, m.earlier = m.earlier[len(m.earlier)-1], m.earlier[:len(m.earlier)-1]
+		}
+		m.evicted, m.evictedAt = 0, 0
+		maps.DeleteFunc(m.tokens, func(_ string, t *logv1.Token) bool { return t.Kind != apiToken }) // docs/backup.md
+	})
+	return m
+}
+
+// OnAnswer checks the answer to a command in the newest entry, and follows an accepted one.
+func (m *Model) OnAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response) {
+	if cmd.Credential != nil && resp.Error.GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+		m.check(before, cmd, resp.Error)
+	}
+	if resp.Error != nil {
+		return
+	}
+	switch op := newest.OpOf(cmd).(type) {
+	case *logv1.CreateTokenOp:
+		m.next().tokens[op.Hash] = &logv1.Token{
+			Hash: op.Hash, Id: resp.Revision, Kind: op.Kind, Name: op.Name, Role: op.Role, Creator: cmd.Principal,
+			Deadline: m.w.Newest.Meta.LoggedTime + op.LifetimeMs*1e6,
+		}
+	case *logv1.DeleteTokenOp:
+		m.next().revoke(before, func(t *logv1.Token) bool { return t.Id == op.Id })
+	case *logv1.SetAuthorityOp:
+		clear(m.next().tokens)
+		if meta := m.w.Newest.Meta; op.Authority.Revision < m.evictedAt || slices.Contains(slices.Concat(meta.Voters, meta.Learners), m.evicted) {
+			m.w.FailRun(KeysUnknown, "keys from revision %d are accepted, and the node %d was evicted at %d", op.Authority.Revision, m.evicted, m.evictedAt)
+		}
+	case *logv1.RemoveNodeOp:
+		n := before.NodeByName(op.Name)
+		// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/backup.md).
+		mayHaveKeys := n.GetId() < before.Meta().Restored && m.w.Newest.Authority.GetRevision() == resp.Revision
+		if op.Evict && (n.GetServerSince() != 0 || mayHaveKeys) { // a server has seen all tokens
+			m.evicted, m.evictedAt = n.Id, resp.Revision
+			clear(m.next().tokens)
+		}
+	case *logv1.LoginOp:
+		t := m.token(cmd.Credential.Token)
+		delete(m.next().tokens, t.GetHash())
+		m.setUser(before, t.GetName(), cmd.Credential.Key, t.GetRole())
+	case *logv1.AddNodeOp:
+		delete(m.next().tokens, cmd.Credential.GetToken())
+	case *logv1.SetRoleOp:
+		m.next().setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
+	case *logv1.DeleteUserOp:
+		m.next().setUser(before, op.Name, "", 0)
+	}
+}
+
+// next begins the version of the newest entry.
+func (m *Model) next() *Model {
+	m.earlier = append(m.earlier, m.version)
+	m.version = version{m.w.Newest.Index, maps.Clone(m.tokens), maps.Clone(m.users)}
+	return m
+}
+
+// setUser also revokes the tokens with which a user who is not an admin could get more rights.
+func (m *Model) setUser(before newest.Records, name, key string, role logv1.Role) {
+	if m.users[name] = (&logv1.User{Key: key, Role: role}); role != admin {
+		m.revoke(before, func(t *logv1.Token) bool {
+			return t.Creator == name || t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == name
+		})
+	}
+}
+
+// revoke deletes the matching tokens, and those that were created with them.
+func (m *Model) revoke(before newest.Records, matches func(*logv1.Token) bool) {
+	for _, t := range world.SortedValues(m.tokens) {
+		isCollected := m.token(t.Hash) == nil && newest.Named[*logv1.Token](before, t.Hash) == nil
+		if m.tokens[t.Hash] == nil || isCollected || !matches(t) {
+			continue
+		}
+		if delete(m.tokens, t.Hash); t.Kind == apiToken {
+			m.revoke(before, func(child *logv1.Token) bool { return child.Creator == "token/"+t.Name })
+		}
+	}
+}
+
+// token returns the token with a hash, unless it has expired.
+func (m *Model) token(hash string) *logv1.Token {
+	if t := m.tokens[hash]; t.GetDeadline() >= m.w.Newest.Meta.LoggedTime {
+		return t
+	}
+	return nil
+}
+
+// roleOf returns the role of a credential, or 0 for a stranger.
+func (m *Model) roleOf(before newest.Records, c *logv1.Credential) logv1.Role {
+	if t := m.token(c.Token); t.GetKind() == apiToken {
+		return t.Role
+	}
+	if c.Token != "" || c.Key == "" {
+		return 0
+	}
+	for _, u := range m.users { // any order: keys are unique
+		if u.Key == c.Key {
+			return u.Role
+		}
+	}
+	if c.LocalUser == "" && newest.Any(before, func(n *logv1.Node) bool { return n.Key == c.Key && n.Server != 0 && !n.Lost }) {
+		return admin // a host was promoted after its key was stolen
+	}
+	return 0
+}
+
+func (m *Model) check(before newest.Records, cmd *logv1.Command, err *logv1.Error) {
+	c, op := cmd.Credential, client.OpName(cmd)
+	isDenied := slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly"}, err.GetReason())
+	if kind := map[string]logv1.TokenKind{"login": logv1.TokenKind_TOKEN_KIND_USER, "add_node": logv1.TokenKind_TOKEN_KIND_NODE}[op]; kind != 0 {
+		switch isOpen := m.token(c.Token).GetKind() == kind; {
+		case !isOpen && !isDenied:
+			m.w.FailRun(SpentOnce, "%s is admitted with %q, which is not an open invitation for it", c.Key, c.Token)
+		case isOpen && isDenied:
+			m.w.FailRun(Granted, "%s is denied with the open invitation %q", op, c.Token)
+		}
+		return
+	}
+	has := m.roleOf(before, c)
+	if has == admin && !isDenied {
+		return
+	}
+	switch least, enough := needs(before, cmd); {
+	case isDenied && has >= enough:
+		m.w.FailRun(Granted, "%s needs %v, and is denied with %v: %v", op, enough, has, cmd)
+	case !isDenied && has == 0:
+		m.w.FailRun(OnlyMembers, "%s is allowed with the key %q and the token %q", op, c.Key, c.Token)
+	case !isDenied && has < least:
+		m.w.FailRun(WithinRights, "%s needs %v, and is allowed with %v: %v", op, least, has, cmd)
+	}
+}

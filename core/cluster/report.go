@@ -113,8 +113,8 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
-	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil || vm.Spec.GetService() != "" {
-		tx.retryDrains() // a running VM can migrate live, one that a shutdown has stopped can leave, and a replica can relieve another
+	if n.Drain != nil || n.Host.Shutdown != nil || vm.Spec.GetService() != "" {
+		tx.retryDrains() // a running VM can migrate live, a built one may need less, a stopped one can leave, and a replica can relieve another
 	}
 	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)

@@ -195,7 +195,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 	case v.fencingEpoch == h.Epoch:
 		l.answerSync(m, &logv1.Grant{Refusal: "the host is being fenced"})
 	default:
-		v.grantedAt = l.now.Boot
+		v.grantedAt, v.renewMs = l.now.Boot, l.state.Settings().GetRenewMs()
 		from := deltaStart(h, m.Revision)
 		if m.Epoch != h.Epoch {
 			from = 0

@@ -50,6 +50,7 @@ type hostView struct {
 	livenessProposedAt int64  // last proposal of a FenceOp or SuspectOp
 	foundProposedAt    int64  // last proposal of a FoundOp, after a restore
 	bootProposedAt     int64  // last proposal of a HostBootOp; separate, so that it can't delay a fence
+	renewMs            uint32 // in the last Grant; the host learns of a shorter interval only with the next
 	grantEpoch         uint64 // the epoch that grantedAt refers to
 	moved              int64  // when its new address was last proposed
 	calledAt           int64  // when callHost last sent it a Directory
@@ -198,7 +199,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	if l.now.Boot-v.livenessProposedAt < hostProposalRetry {
 		return
 	}
-	missed := 3 * int64(settings.RenewMs) * milli
+	missed := 3 * int64(max(settings.RenewMs, v.renewMs)) * milli
 	active := h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	switch {
 	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):

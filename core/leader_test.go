@@ -313,3 +313,10 @@ func TestIdleLeaderContinuesToPlaceAtEachTick(t *testing.T) {
 	}
 	r.expectNone(r.wait(second).tickProposals())
 }
+
+func TestShorterRenewalCountsOnceTheHostHasIt(t *testing.T) {
+	r := newRig(t).lead()
+	r.answerTo(hostSync())
+	r.node.State().Settings().RenewMs = renewMs / 10
+	r.expectNone(r.wait(renewMs * milli).tick().proposals())
+}

@@ -31,7 +31,7 @@ func copySite(s *State) copies.Site {
 
 // usersOf returns the result of copies.Writer for a volume, and reports whether an instance of any VM may have it open.
 func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) {
-	return copies.Writer(s.VolumeUses(v.GetUid())), isOpenByOther(s, v, nil)
+	return copies.Writer(v, s.VolumeUses(v.GetUid())), isOpenByOther(s, v, nil)
 }
 
 // groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.

@@ -343,11 +343,5 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 // record, a user deleted it. Any other VM was created after the backup that the cluster was restored
 // from.
 func (s *State) isKnownUID(uid string) bool {
-	var generation, index uint64
-	if n, _ := fmt.Sscanf(uid, "%d-%d", &generation, &index); n != 2 {
-		return false
-	}
-	return generation == s.meta.Generation || slices.ContainsFunc(s.meta.Known, func(k *logv1.KnownHistory) bool {
-		return k.Generation == generation && index <= k.Revision
-	})
+	return owndisk.IsKnown(s.meta, owndisk.OriginOf(uid))
 }

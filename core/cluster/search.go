@@ -36,13 +36,14 @@ var (
 
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
 func startDiskSearch(vm *logv1.VM) {
+	vm.SearchIncomplete = vm.SearchIncomplete && vm.Searching // the search of an earlier restore
 	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0; vm.Searching {
 		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Missing = notFound
 			return d
 		})
 	}
-	vm.Found, vm.FoundHandedOver, vm.SearchIncomplete = nil, 0, false
+	vm.Found, vm.FoundHandedOver = nil, 0
 	switch m := vm.Migration; m.GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_CANCELLING, logv1.MigrationState_MIGRATION_STATE_FAILED:
 		if !m.OutcomeUnknown {
@@ -60,14 +61,11 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	for _, r := range op.Volumes {
 		findVolume(tx, n.Id, r)
 	}
-	for _, f := range op.LeftBehind { // such a disk has existed, so no empty one may replace it
-		if vm := tx.VMByUID(f.Uid); vm.GetSearching() {
+	for _, f := range op.LeftBehind {
+		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && owndisk.WaitsForHost(vm)) {
 			vm = copyVM(vm)
-			owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-				d.Made = d.Made || d.Missing == notFound && owndisk.ReportedUID(d, f) != ""
-				return d
-			})
-			tx.putRecord(vmKey(vm.Name), vm)
+			owndisk.RecordLeftBehind(vm, f, notFound)
+			tx.putRecord(vmKey(vm.Name), vm) // an old host gets all assignments with its next epoch
 		}
 	}
 	for _, f := range op.Found {
@@ -97,12 +95,17 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	switch index := f.Incarnation.GetIndex(); {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
 		vm.FailedMigration = max(vm.FailedMigration, index)
-	case index > s.meta.Restored-RestoreGap: // a start after the backup has created all disks
+	case !isInBackup(s, vm, f): // a start after the backup has created all disks
 		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Made = d.Made || d.Missing == notFound
 			return d
 		})
 	}
+}
+
+// isInBackup reports whether the backup has the start that has written some files. An earlier search may have adopted it.
+func isInBackup(s *State, vm *logv1.VM, f *logv1.FoundVM) bool {
+	return owndisk.IsKnown(s.meta, f.Incarnation) || records.SameIncarnation(vm.Placement.GetIncarnation(), f.Incarnation)
 }
 
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
@@ -154,7 +157,7 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 // foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
 // moves without them.
 func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
-	inBackup := f.Incarnation.GetIndex() <= tx.meta.Restored-RestoreGap
+	inBackup := isInBackup(tx.State, vm, f)
 	for _, h := range vm.Volumes {
 		v := tx.VolumeByUID(h.Uid)
 		if h.ReadOnly || v.GetNodeId() == 0 || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {

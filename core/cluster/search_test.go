@@ -259,3 +259,21 @@ func TestLeftBehindDiskIsNotCreatedAgain(t *testing.T) {
 		s.wantVM("new", fields{"Searching": false, "Disks.0.Missing": missing, "Disks.1.Missing": ""})
 	}
 }
+
+func TestLeftBehindDiskCountsAfterAnEmptyDirectory(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(&logv1.CreateVMOp{Name: "web", Spec: statefulSpec()})
+	s = s.restored()
+	s.reportFound("ant", s.filesOf("web", fields{"Disks": nil}))
+	s.apply(&logv1.FoundOp{NodeId: s.id("bee"), LeftBehind: []*logv1.FoundVM{s.filesOf("web")}})
+	s.wantVM("web", fields{"Disks.0.Made": true, "Disks.0.Missing": notFound})
+}
+
+func TestSecondRestoreContinuesTheFirstSearch(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(&logv1.CreateVMOp{Name: "web", Spec: statefulSpec()})
+	s = s.restored().restored()
+	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil})) // a start after the first backup
+	s.reportFound("ant")
+	s.wantVM("web", fields{"Disks.0.Made": true, "Disks.0.Missing": notFound})
+}

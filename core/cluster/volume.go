@@ -567,7 +567,9 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
 			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
 		}
-		tx.putRecord(volumeKey(v.Name), v)
+		if tx.putRecord(volumeKey(v.Name), v); v.Replication != nil && v.Status.Phase != old.Status.Phase {
+			tx.retryPending() // a VM can start beside a writer whose file has returned
+		}
 		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
 		case v.Status.Made && !old.Status.GetMade():
 			made = append(made, v)

@@ -146,7 +146,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 		switch {
 		case g.mayOpen(v), v.NodeId == g.Host && !hasLostWriter(v):
 			continue
-		case g.IsAnchored && slices.Contains(hosts, g.Host):
+		case g.IsAnchored && slices.Contains(hosts, g.Host) && responds(s.Node(g.Host)):
 			e.Promote(g.Host)
 			continue
 		case len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin:

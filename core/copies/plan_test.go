@@ -118,3 +118,10 @@ func TestStoppedVMKeepsNoMirrorOnDrainedHost(t *testing.T) {
 		t.Errorf("got {%v}, want only the mirror on host 1 to retire", v)
 	}
 }
+
+func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
+	beside, other := vmOn(3, 0, false), vmOn(1, 1, false)
+	if v := planShared(0, other, beside); v.NodeId != 3 {
+		t.Errorf("got {%v}, want the writer to stay", v)
+	}
+}

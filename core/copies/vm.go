@@ -42,19 +42,24 @@ func Anchor(vm *logv1.VM) uint64 {
 }
 
 // Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and
-// whether they only read it. A deallocated VM counts only if all are, and then a placed one is preferred.
-func Writer(users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
+// whether they only read it. A deallocated VM counts only if all are, and then a placed one is preferred,
+// above all one on the volume's host.
+func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
 	for vm, readOnly := range users {
 		switch {
 		case !vm.Deallocated && readOnly:
 			return nil
 		case !vm.Deallocated:
 			return vm
-		case !readOnly && stopped.GetPlacement() == nil:
+		case !readOnly && (stopped.GetPlacement() == nil || isBeside(vm, v) && !isBeside(stopped, v)):
 			stopped = vm
 		}
 	}
 	return stopped
+}
+
+func isBeside(vm *logv1.VM, v *logv1.ClusterVolume) bool {
+	return vm.Placement != nil && vm.Placement.NodeId == v.GetNodeId()
 }
 
 // IsIdle reports whether a VM yields its replicated volumes to other VMs. The VM has no instance, and PostponeStart prevents
@@ -67,7 +72,7 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 	var plainHost uint64
 	for _, h := range writer.GetVolumes() {
 		switch o := s.Volume(h.Uid); {
-		case o.GetReplication() == nil || h.ReadOnly || Writer(uses(h.Uid)).GetUid() != writer.Uid:
+		case o.GetReplication() == nil || h.ReadOnly || Writer(o, uses(h.Uid)).GetUid() != writer.Uid:
 			plainHost = cmp.Or(plainHost, o.GetNodeId())
 		case !slices.Contains(g.Volumes, o):
 			g.Volumes = append(g.Volumes, o)
@@ -84,6 +89,8 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 	}
 	if slices.ContainsFunc(users, func(vm *logv1.VM) bool { return !s.IsIdle(vm) }) {
 		users = slices.DeleteFunc(users, s.IsIdle)
+	} else if isThere := func(vm *logv1.VM) bool { return isBeside(vm, g.Volumes[0]) }; slices.ContainsFunc(users, isThere) {
+		users = slices.DeleteFunc(users, func(vm *logv1.VM) bool { return !isThere(vm) }) // one idle VM takes nothing from another
 	}
 	g.IsInUse = slices.ContainsFunc(users, func(vm *logv1.VM) bool { return vm.Placement != nil })
 	for _, vm := range users {

@@ -43,3 +43,21 @@ func OriginOf(uid string) *logv1.Incarnation {
 	}
 	return at
 }
+
+// RecordLeftBehind marks the disks that a host has as left behind, and that the backup shows as not created. Such a disk
+// has existed, so no empty one may replace it.
+func RecordLeftBehind(vm *logv1.VM, f *logv1.FoundVM, missing string) {
+	Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		if !d.Made && ReportedUID(d, f) != "" {
+			d.Made, d.Missing = true, missing
+		}
+		return d
+	})
+}
+
+// IsKnown reports whether the log of a cluster includes an entry, also through the backups from which it was restored.
+func IsKnown(meta *logv1.Meta, at *logv1.Incarnation) bool {
+	return at != nil && (at.Generation == meta.Generation || slices.ContainsFunc(meta.Known, func(k *logv1.KnownHistory) bool {
+		return k.Generation == at.Generation && at.Index <= k.Revision
+	}))
+}

@@ -28,7 +28,7 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 	if v.Node == "" {
 		return out
 	}
-	vm := copies.Writer(view.VolumeUses(v.Uid))
+	vm := copies.Writer(v, view.VolumeUses(v.Uid))
 	if vm != nil && out.WantedCopies > 1 && !r.Searching && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
 		out.RestartVm = vm.Name
 	}

@@ -92,7 +92,7 @@ func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
 
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
 func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool {
-	writer := copies.Writer(state.VolumeUses(v.Uid))
+	writer := copies.Writer(v, state.VolumeUses(v.Uid))
 	group, mib := []*logv1.ClusterVolume{v}, fit.ReservedMiB(v, v.Spec.SizeMib)
 	for _, h := range writer.GetVolumes() {
 		if o := state.Volume(h.Volume); o.Uid != v.Uid {

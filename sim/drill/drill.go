@@ -83,7 +83,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 		w.begun = w.Now
 		w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 		w.TraceText(nil, "drill: "+name)
-		if !slices.Contains([]string{"failover", "restart", "outage", "settings"}, name) {
+		if !slices.Contains([]string{"failover", "restart", "outage"}, name) {
 			w.expectNoBlame()
 		}
 		drills[name](w, w.Stream("drill"))

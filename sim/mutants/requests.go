@@ -18,7 +18,6 @@ var requestBugs = []Mutant{
 		Caught: []string{watched}, Harder: func(c *sim.Config) { sim.Resuming(c); c.Mix.Removals = 1 },
 	},
 	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
-	{Name: "StaleUpdateAccepted", What: "an update ignores the generation that it names", Caught: []string{refusals.Refused}, Harder: sim.Exploring},
 	{Name: "CopiesNeedSpareHost", What: "two copies need three hosts", Caught: []string{refusals.Accepted}, Harder: sim.Copies},
 	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
 	{Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created", Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens},

@@ -151,7 +151,7 @@ func (e entry) isLost(node uint64) bool {
 	return node != 0 && (e.after.Nodes[node] == nil || e.after.Nodes[node].Lost)
 }
 
-// hasLostData reports whether a host with a VM, or with one of its disks or volumes, was removed as lost. That stops the VM.
+// hasLostData reports whether a host with a VM, or with one of its disks or volumes, was removed as lost. The VM is then stopped.
 func (e entry) hasLostData(vm *logv1.VM) bool {
 	isLost := e.isLost
 	return isLost(vm.Placement.GetNodeId()) || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return isLost(d.NodeId) }) ||
@@ -170,7 +170,7 @@ func (e entry) wrongInNode(was, is *logv1.Node) string {
 	case *logv1.CordonOp:
 		cordoned = op.Cordoned
 	case *logv1.DrainOp:
-		cordoned, drain = true, &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal}
+		cordoned, drain = true, &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal || drain.GetStopLocal()}
 	case *logv1.RestoreNodeOp:
 		cordoned, drain = false, nil
 	}

@@ -24,7 +24,9 @@ func ordersOf(record proto.Message) proto.Message {
 		if r.Deleting || r.StandInFor != "" { // the VM may be gone at once
 			return nil
 		}
-		return &logv1.VM{Uid: r.Uid, Spec: r.Spec, WrittenSpec: r.WrittenSpec, Run: r.Run, Paused: r.Paused, Pins: r.Pins, Tags: r.Tags, Attachments: r.Attachments}
+		return &logv1.VM{
+			Uid: r.Uid, Spec: r.Spec, WrittenSpec: r.WrittenSpec, Run: r.Run, Paused: r.Paused, Pins: r.Pins, Tags: r.Tags, Attachments: r.Attachments,
+		}
 	case *logv1.Node:
 		if r.Host == nil {
 			return nil

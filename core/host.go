@@ -24,17 +24,15 @@ import (
 //     removed or shuts down.
 type host struct {
 	*Node
-	hasInventory bool
-	facts        *logv1.HostFacts
-	leftBehind   []*logv1.FoundVM // from the inventory
-	network      hostNetwork
+	inventory
+	facts   *logv1.HostFacts
+	network hostNetwork
 
 	epoch              uint64
 	hasAssignments     bool // the full list for this epoch has arrived
 	assignmentRevision uint64
 	settings           *logv1.Settings
 	leaseDeadlines     map[uint32]int64 // by lease length in ms
-	inheritedPages     []shim.Page      // lease pages left by the previous daemon
 	expiredLengths     []uint32         // of this epoch's pages that had expired before this daemon got a Grant
 	lapsed             bool             // a lease has expired, so this epoch can't be used any more
 	removed            bool             // removed from the cluster; no new epoch will follow
@@ -70,6 +68,13 @@ type host struct {
 	hasUnsent               bool                          // an observation has not been sent yet
 	needsGrant              bool                          // ask for a Grant before the next renewal is due
 	lastAnswer
+}
+
+// inventory is what the runner has found at its start, besides VMs and volumes.
+type inventory struct {
+	hasInventory   bool
+	inheritedPages []shim.Page // lease pages left by the previous daemon
+	leftBehind     []*logv1.FoundVM
 }
 
 // lastAnswer describes the newest answer to a Sync.

@@ -211,7 +211,7 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 	for _, c := range []struct {
 		revision, floor uint64
 		evicted         bool
-	}{{150, 200, false}, {205, 206, false}, {209, 210, false}, {210, 0, false}, {900, 210, true}} {
+	}{{150, 200, false}, {205, 206, false}, {209, 210, false}, {210, 0, false}, {209, 210, true}} {
 		s := newSite(t)
 		s.index = 199
 		cmd := &logv1.Command{Principal: "ann", RequestId: idOf(c.revision, 1)}
@@ -303,5 +303,15 @@ func TestPlacementStaysCheap(t *testing.T) {
 	})
 	if limit := 131.0; allocations > limit {
 		t.Errorf("a create has %.0f allocations, want at most %.0f", allocations, limit)
+	}
+}
+
+func TestFutureRefusalsAreDisplacedLast(t *testing.T) {
+	s := newSite(t)
+	s.retention.Answers = 0
+	for i := range maxFutureRefusals + 1 {
+		s.apply(&logv1.Command{Principal: "ann", RequestId: idOf(9000+uint64(i), 1)})
+		s.apply(&logv1.PlaceOp{})
+		wantEqual(t, s.idx.AnswersByUser.Len(), min(i+1, maxFutureRefusals))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// intentChecker runs package intent. It also checks that a client gets the answer that the log has.
+// intentChecker runs package intent, and checks that a client gets the answer that the log has.
 type intentChecker struct {
 	answers map[string]*logv1.Response // the first one, by principal and request id
 	saved   newest.Records             // from a restore until its first state

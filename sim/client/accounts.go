@@ -23,7 +23,9 @@ func (p *Pool) CreateAccounts() {
 		names = append(names, fmt.Sprint("user", i+1))
 	}
 	for _, name := range names {
-		token := &logv1.CreateTokenOp{Hash: "for-" + name, Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: name, Role: logv1.Role_ROLE_ADMIN, LifetimeMs: 3_600_000}
+		token := &logv1.CreateTokenOp{
+			Hash: "for-" + name, Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: name, Role: logv1.Role_ROLE_ADMIN, LifetimeMs: 3_600_000,
+		}
 		for _, cmd := range []*logv1.Command{
 			{Op: &logv1.Command_CreateToken{CreateToken: token}},
 			{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}, Credential: &logv1.Credential{Key: keyOf(name), Token: token.Hash}},
@@ -56,7 +58,7 @@ func (c *client) changeRoles() {
 	name := chance.Pick(c.choice, c.pool.accounts...)
 	set := func(role logv1.Role, then func()) {
 		c.afterThinking(func() {
-			c.beginOp(accessOperation(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}}), func(*Operation) { then() })
+			c.beginOp(accessOperation(NewOperation(&logv1.SetRoleOp{Name: name, Role: role}).Command), func(*Operation) { then() })
 		})
 	}
 	const editor = logv1.Role_ROLE_EDITOR

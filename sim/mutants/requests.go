@@ -20,7 +20,10 @@ var requestBugs = []Mutant{
 	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
 	{Name: "CopiesNeedSpareHost", What: "two copies need three hosts", Caught: []string{refusals.Accepted}, Harder: sim.Copies},
 	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
-	{Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created", Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens},
+	{
+		Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created",
+		Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens,
+	},
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
 	{
 		Name: "FutureRefusalDisplaced", What: "too many answers displace the refusal of a future revision", Caught: []string{requestOnce},

@@ -82,7 +82,7 @@ func (b *Blame) CheckEntry(before newest.Records) (checks int) {
 	return checks
 }
 
-// CheckPrompt applies an unrelated request to a copy of the newest state s. That must not place or move a VM.
+// CheckPrompt applies an unrelated request to a copy of the newest state s. The request must not place or move a VM.
 // CheckPrompt reports whether any work was waiting.
 func CheckPrompt(w *world.World, s *cluster.State) bool {
 	n, isDraining, node := &w.Newest, false, ""

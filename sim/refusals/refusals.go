@@ -1,4 +1,4 @@
-// Package refusals is the checker "refusals". It predicts the answer to a request from the records before its entry.
+// Package refusals is the checker "refusals", which predicts the answer to a request from the records before its entry.
 //
 // Each operation lists its refusals, in one of two ways:
 //

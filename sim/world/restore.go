@@ -12,6 +12,14 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
+// Backups has the states around the loss of a cluster.
+type Backups struct {
+	Backup         *cluster.State // from which the cluster was restored last, or nil
+	NextBackup     *cluster.State // from TakeBackup; becomes Backup at the next loss of the cluster
+	Saved          newest.Records // from which Backup was written
+	BeforeDisaster newest.State   // the last state of the previous generation
+}
+
 // TakeBackup saves the local state of a running server, which may be stale.
 func (w *World) TakeBackup() {
 	for _, m := range w.ServerMachines() {

@@ -62,12 +62,9 @@ type World struct {
 	Members       []Member             // all that there ever were
 	admissions    map[string]admission // by key
 
-	Generation     uint64         // of the cluster
-	Newest         newest.State   // the newest state that any server has reached
-	Backup         *cluster.State // nil before TakeBackup
-	NextBackup     *cluster.State // becomes Backup at the next loss of the cluster
-	Saved          newest.Records // from which Backup was written
-	BeforeDisaster newest.State   // the last state of the previous generation
+	Generation uint64       // of the cluster
+	Newest     newest.State // the newest state that any server has reached
+	Backups
 
 	activeFaults    map[*activeFault]uint64 // faults in effect, by when they began
 	StillBroken     []*Machine              // machines that stay broken, although the world is healed

@@ -316,7 +316,9 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 		st.outdated = true
 	}
 	if i := slices.IndexFunc(d.Servers, func(n *logv1.Node) bool { return n.Id == d.LeaderId }); i >= 0 {
-		st.namedLeader = d.Servers[i]
+		if st.namedLeader = d.Servers[i]; st.wait != 0 { // the leader may have moved too, and must learn of a higher term
+			s.useAddress(d.LeaderId, st.namedLeader.Address)
+		}
 	}
 	reason := WaitsForQuorum
 	if d.LeaderId != 0 {

@@ -602,3 +602,10 @@ func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
 		t.Errorf("%d snapshots, want 1 to %d", sent, most)
 	}
 }
+
+func TestWaitingServerAnswersAtTheNewAddressOfTheLeader(t *testing.T) {
+	r := newRig(t).open()
+	r.node.server.starts.wait = WaitsForAnswer
+	r.directory(&logv1.Directory{LeaderId: peerID, Servers: []*logv1.Node{{Id: peerID, Address: "moved"}}})
+	r.expect(r.node.addressOf(peerID), "moved")
+}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -82,7 +83,8 @@ func rebindVolume(tx *tx, v *logv1.ClusterVolume, node uint64) {
 func findReplacedDisk(tx *tx, r *logv1.VolumeReport) {
 	vm := tx.VMByUID(owndisk.OwnerOf(r))
 	old := owndisk.ReplacedBy(vm, r)
-	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies {
+	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies ||
+		records.IsNewer(owndisk.OriginOf(old.Uid), owndisk.OriginOf(r.Uid)) { // an earlier restore has left the volume behind
 		return
 	}
 	vm, d := copyVM(vm), tx.newDisk(vm, old.Name)

@@ -61,7 +61,7 @@ func TestVolumeOnOtherHostIsNotCreatedForItsReader(t *testing.T) {
 
 func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 	old := webScene(t, statefulSpec())
-	own := &logv1.VolumeReport{Uid: "1-900.disk-data", Name: "web.data." + old.VM("web").Uid,
+	own := &logv1.VolumeReport{Uid: "7-900.disk-data", Name: "web.data." + old.VM("web").Uid,
 		Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{Session: &logv1.Incarnation{Generation: 1, Index: 901}}}}
 	reports := []*logv1.FoundOp{
 		{NodeId: old.id("ant"), Found: []*logv1.FoundVM{old.filesOf("web")}}, // with an older file
@@ -73,4 +73,9 @@ func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 		s.apply(reports[1-first])
 		s.wantVM("web", fields{"Disks.0.Name": "data", "Disks.0.Missing": gotCopies, "Disks.0.Made": true})
 	}
+	s := old.restored()
+	own.Uid = "1-900.disk-data" // older than the disk
+	s.apply(reports[0])
+	s.apply(reports[1])
+	s.wantVM("web", fields{"Disks.0.Missing": ""})
 }

@@ -24,8 +24,8 @@ var biases = []bias{
 	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded},
 	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
-	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations},
-	{10, snapshotFailures}, {7, Backups}, {3, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting},
+	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {14, Migrations},
+	{10, snapshotFailures}, {7, Backups}, {4, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting}, {2, orderCrashes}, {2, clones},
 }
 
 // drawBias gives three of four seeds a bias.
@@ -385,6 +385,16 @@ func shimCrashes(c *Config) {
 	}
 	c.enablePoints(r, 3, false, names...)
 }
+
+// orderCrashes crashes a daemon once at each point around the orders for a VM.
+func orderCrashes(c *Config) {
+	names := slices.Concat(crashpoint.Order.Names(), crashpoint.Action[vmm.Build].Names(), crashpoint.Action[vmm.Start].Names())
+	c.enablePoints(chance.Stream(c.Seed, "orders"), 1, false, append(names, crashpoint.Action[vmm.Remove].Names()...)...)
+	c.Mix.CrashGap = time.Second
+}
+
+// clones copies hosts to spare machines.
+func clones(c *Config) { c.Hosts, c.Spares, c.Mix.Weights["Clone"] = max(c.Hosts, 1), 2, 30 }
 
 // orphans kills shims on hosts where process VMs can survive them.
 func orphans(c *Config) {

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -57,6 +58,11 @@ func (p *prediction) volumeOp(op proto.Message) {
 func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	p.must(text.RecoverFromSilent, !hasLease(from) || from.Lost)
 	p.must(text.RecoverWithoutCopy, v.Deleting)
+	hasOthers := newest.Any(p.Records, func(vm *logv1.VM) bool { return newest.Holds(vm, v) && len(vm.Volumes) > 1 })
+	p.may(text.RecoverWithoutCopy, hasOthers) // the volumes of a VM are recovered together
+	p.may(text.RecoverPartial, hasOthers)
+	p.may(text.RecoverHasCurrent, hasOthers)
+	p.may(text.RecoverNeedless, hasOthers)
 	if r := v.Replication; r.GetSearching() {
 		i := slices.IndexFunc(r.Found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == from.Id })
 		p.must(text.RecoverWithoutCopy, i < 0)
@@ -180,6 +186,10 @@ func (p *prediction) imageOp(op proto.Message) {
 	case *logv1.AnnounceOp:
 		p.must(text.NodeIDUnknown, p.Node(op.NodeId) == nil)
 		p.must(text.ArtifactSizeDiffers, p.file(op.Digest) != nil && p.file(op.Digest).Size != op.Size && !op.Gone)
+	case *logv1.SetPinsOp:
+		for _, a := range records.InputArtifacts(nil, op.Pins) {
+			p.must(text.ArtifactMissing, p.file(a.GetDigest()) == nil)
+		}
 	case *logv1.TagOp:
 		p.must(text.DigestUnknown, p.file(op.Digest) == nil)
 	case *logv1.AddContainerOp:

@@ -101,7 +101,7 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	m.Nix.Paths[path] = true
 	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
 	if r.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU {
-		r.Stays = "the runner does not support live migration"
+		r.Stays, r.NeedsKvm = "the runner does not support live migration", r.Hypervisor != 0
 	}
 	return r
 }

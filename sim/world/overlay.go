@@ -104,7 +104,7 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 		Addresses: []string{m.LANAddress() + "/24"}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
 	}
 	if m.IsRootless() {
-		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+		r.Mode, r.Detail = logv1.NetworkMode_NETWORK_MODE_ROOTLESS, "the daemon is not root"
 	}
 	if m.Table == nil {
 		return r

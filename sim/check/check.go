@@ -27,8 +27,8 @@ type env struct {
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
-	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
-	backupSpecs map[string]uint32
+	// backupSpecs has the spec generations in each backup, by uid. A restore raises them.
+	backupSpecs map[string][]uint32
 
 	access    accessChecker
 	requests  requestsChecker
@@ -56,7 +56,7 @@ var Names = []string{
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
 // take to converge.
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
-	e := &env{World: w, clients: clients, checks: map[string]int{}, used: coverage.Fields{}, patience: patience}
+	e := &env{World: w, clients: clients, checks: map[string]int{}, used: coverage.Fields{}, patience: patience, backupSpecs: map[string][]uint32{}}
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 	// layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{

@@ -15,7 +15,13 @@ type contractChecker struct {
 
 func (ck *contractChecker) subscribe(w *env) {
 	ck.hosts = map[*world.Machine]*hosttest.Contract{}
-	on(w, func(e world.DaemonStarted) { ck.contractOf(e.Daemon.Machine).Begins() })
+	generations := map[*world.Machine]uint64{}
+	on(w, func(e world.DaemonStarted) {
+		if m := e.Daemon.Machine; generations[m] != m.Generation { // a restore brings deleted VMs back
+			generations[m], ck.hosts[m] = m.Generation, nil
+		}
+		ck.contractOf(e.Daemon.Machine).Begins()
+	})
 	on(w, func(e world.ActionOrdered) { ck.contractOf(e.Daemon.Machine).Ordered(e.Action) })
 	on(w, func(e world.HostObserved) { ck.onObservation(w, e.Machine, e.Observed) })
 	on(w, func(e world.MachineCloned) { delete(ck.hosts, e.Clone) }) // its earlier reports were about other files

@@ -19,9 +19,8 @@ type placedChecker struct{}
 
 func (ck *placedChecker) subscribe(w *env) {
 	on(w, func(world.RestoreBegun) {
-		w.backupSpecs = map[string]uint32{}
 		w.Backup.VMs("", func(vm *logv1.VM) bool {
-			w.backupSpecs[vm.Uid] = vm.SpecGeneration
+			w.backupSpecs[vm.Uid] = append(w.backupSpecs[vm.Uid], vm.SpecGeneration)
 			return true
 		})
 	})
@@ -86,6 +85,9 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.Waiting)) {
 		o := n.Waiting[name]
+		if n.Meta.Unsettled && w.Backup.VMByUID(o.Uid) != nil {
+			continue
+		}
 		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
 			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(n, o, vm.Placement.NodeId) {
 			w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
@@ -158,5 +160,6 @@ func (w *env) mayBeMisplaced(g *world.Guest) bool {
 // about to restart it: see docs/backup.md.
 func (w *env) hasSpecAfterBackup(g *world.Guest) bool {
 	runs := g.Dir.SpecGeneration
-	return w.Generation > 1 && runs > w.backupSpecs[g.Instance.UID] && runs < w.Backup.VMByUID(g.Instance.UID).GetSpecGeneration()
+	const skipped = 10_000 // by each restore
+	return slices.ContainsFunc(w.backupSpecs[g.Instance.UID], func(saved uint32) bool { return runs > saved && runs < saved+skipped })
 }

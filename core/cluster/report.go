@@ -44,7 +44,9 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		n.Host.Sequence = o.Sequence
 		tx.observeVM(n, o)
 	}
-	tx.putRecord(nodeKey(n.Id), n)
+	if tx.putRecord(nodeKey(n.Id), n); n.Drain != nil || n.Host.Shutdown != nil {
+		tx.retryDrains() // a running VM can migrate live, a built one may need less, and a stopped one can leave
+	}
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil
 }
@@ -113,8 +115,8 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
-	if n.Drain != nil || n.Host.Shutdown != nil || vm.Spec.GetService() != "" {
-		tx.retryDrains() // a running VM can migrate live, a built one may need less, a stopped one can leave, and a replica can relieve another
+	if vm.Spec.GetService() != "" {
+		tx.retryDrains() // a replica can relieve another
 	}
 	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)

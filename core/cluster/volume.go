@@ -596,9 +596,6 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		tx.loseVolume(v, text.HostLacksIt.With(n.Name))
 	}
 	n.Host.OrphanVolumes = slices.DeleteFunc(slices.Clone(news.Orphans), func(r *logv1.VolumeReport) bool { return adoptOrphan(tx, n, r) })
-	if n.Drain != nil {
-		tx.retryDrains() // a volume that became ready may allow a live migration
-	}
 	if len(made) == 0 {
 		return
 	}

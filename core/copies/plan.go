@@ -228,6 +228,7 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 			return false
 		case c.GetMirror() == nil:
 			missing += reserve.VolumeMiB(e.Volume)
+		case c.Mirror.Error == "" && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE: // the VMs of a lost host get the free space first
 		case c.GetMirror().GetAbsentSince() != 0 && s.Now >= c.Mirror.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6:
 			return false
 		}

@@ -8,8 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// mayRequest reports whether a peer admits a request of this daemon, as in rpc/tickets.go. A server
-// decides from its own state. A host requires a ticket of the leader.
+// mayRequest reports whether a peer admits a request of this daemon, as in package rpc/gate. A server decides
+// from its own state, and confirms a refusal with a linearizable read. A host requires a ticket of the leader.
 func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string) bool {
 	m, w := d.Machine, d.Machine.w
 	if peer == m {
@@ -18,6 +18,9 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 	u := permit.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
 	if peer.Server {
 		state := peer.Daemon.Node.State()
+		if l := w.Leader(); state != nil && state.AllowedUse(u) != nil && l != nil && !w.anyPaused(l.Daemon) && w.canTransfer(peer.Daemon, l.Daemon) {
+			state = l.Daemon.Node.State()
+		}
 		return state != nil && w.allowsUse(state, u, state.AllowedUse(u))
 	}
 	host, leader := peer.Daemon.Node.Status(), w.Leader()

@@ -37,6 +37,9 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	if op.Facts != nil {
 		h.Facts = op.Facts
 	}
+	if reboot && len(tx.snapshotsAt(n.Id)) > 0 { // only a list that is newer than a snapshot can show that its files are gone
+		h.SnapshotRevision = tx.index
+	}
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
 	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))

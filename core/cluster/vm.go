@@ -154,6 +154,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
+	tx.retryDrains()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	vm.KeepDisks = op.KeepDisks
 	if records.IsMigrating(vm) {

@@ -212,7 +212,7 @@ func BenchmarkRehearse(b *testing.B) {
 }
 
 // Seed 1000315: the replacement of a copy changed the load of a host before the fence.
-func TestLossReplacesCopiesBeforeLateFence(t *testing.T) {
+func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
 	s := newSite(t, 4096, 4096, 4096)
 	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{CopyAbsenceMs: 10_000}}}})
 	s.cordon(true, "n2")
@@ -222,7 +222,7 @@ func TestLossReplacesCopiesBeforeLateFence(t *testing.T) {
 	s.cordon(false, "n2")
 	s.cordon(true, "n3")
 	s.create("mail", 128, withDisk, func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 3 << 17 })
-	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "", NoHost, NoHostFits, 0})
+	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "n2", RestartsEmpty, "", s.state.LeastWindow(false)})
 }
 
 func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {

@@ -8,13 +8,14 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/deployer"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/refusals"
 )
 
 // earlyFence lets the deletion of a VM end while its host is off.
 var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}}
 
 var rolloutBugs = []Mutant{
-	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{deployer.NoMix}, Harder: sim.Deploys},
+	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{refusals.Refused, deployer.NoMix}, Harder: sim.Deploys},
 	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{deployer.OneAtATime}, Story: releaseVersions},
 	{Name: "HealthIsNotAwaited", What: "a running replica counts as healthy", Caught: []string{deployer.OneAtATime, deployer.Complete}, Story: releaseVersions},

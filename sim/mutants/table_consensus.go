@@ -2,6 +2,7 @@ package mutants
 
 import (
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/refusals"
 	"github.com/blixard/blixard/sim/voters"
 )
 
@@ -89,11 +90,11 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "ConflictUnseen", What: "a change is made to a VM that another user has changed since it was read",
-		Caught: []string{conditions},
+		Caught: []string{refusals.Refused, conditions},
 	},
 	{
 		Name: "ReportsConflict", What: "a change is refused because a host has reported since the VM was read",
-		Caught: []string{conditions},
+		Caught: []string{refusals.Accepted, conditions},
 	},
 	{
 		Name: "LabelsForgotten", What: "an update of a spec forgets the labels in the same request",

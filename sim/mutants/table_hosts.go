@@ -3,6 +3,7 @@ package mutants
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/refusals"
 )
 
 // hostBugs are the bugs of leases, hosts, shims and placements.
@@ -56,7 +57,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "AddressFreedEarly", What: "the addresses of a VM are given back when it is to be deleted, while it lives",
-		Caught: []string{hasAddress},
+		Caught: []string{hasAddress, "an interface has the addresses of its spec"},
 	},
 	{
 		Name: "PortsIgnored", What: "placement does not look whose a port is",
@@ -266,7 +267,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "OffThoughResponding", What: "the VMs of a host start elsewhere because an operator confirms that it is off, while it responds",
-		Caught: []string{placed, twoCopies}, Story: offByMistake, Config: oneMoreHost,
+		Caught: []string{refusals.Refused, placed, twoCopies}, Story: offByMistake, Config: oneMoreHost,
 	},
 	{
 		Name: "FullHostTaken", What: "a host whose disk is nearly full gets new VMs",
@@ -512,7 +513,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "LastUserIsIgnored", What: "a network is deleted while one VM uses it",
-		Caught: []string{hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
+		Caught: []string{refusals.Refused, hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
 	},
 	{
 		Name: "RestartEndsEpoch", What: "a restarted daemon treats its unexpired leases as expired",

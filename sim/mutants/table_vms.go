@@ -1,6 +1,9 @@
 package mutants
 
-import "github.com/blixard/blixard/sim"
+import (
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/refusals"
+)
 
 // vmBugs are the bugs of migrations, volumes, builds, snapshots and images.
 var vmBugs = []Mutant{
@@ -33,7 +36,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is restarted needlessly",
-		Caught: []string{stays}, Story: cancelAfterHandover,
+		Caught: []string{refusals.Refused, stays}, Story: cancelAfterHandover,
 	},
 	{
 		Name: "TargetFreedEarly", What: "what a target holds is free before it has removed the VM",
@@ -215,7 +218,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
-		Caught: []string{lost}, Story: uploadNameReused,
+		Caught: []string{refusals.Refused, lost}, Story: uploadNameReused,
 	},
 	// Balloons.
 	{
@@ -253,7 +256,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "UsedImageDeleted", What: "an image is deleted while a VM uses it",
-		Caught: []string{needs}, Harder: sim.Containers,
+		Caught: []string{refusals.Refused, needs}, Harder: sim.Containers,
 	},
 	{
 		Name: "LayerCountedInFull", What: "a writable layer reserves its whole size",

@@ -226,11 +226,7 @@ func awaitsAllHosts(vm *logv1.VM) bool {
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
 // only for its own host's report, and for the cluster to settle.
 func (tx *tx) endSearch() {
-	left := false
-	tx.Nodes(func(n *logv1.Node) bool {
-		left = n.GetHost().GetUnsearched()
-		return !left
-	})
+	left := !copySite(tx.State).HasAllReports()
 	ends := func(vm *logv1.VM) bool {
 		replaces := !awaitsAllHosts(vm) && !tx.meta.Unsettled && !tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
 		return vm.Searching && (!left || replaces)

@@ -406,7 +406,7 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
 	for _, sh := range s.Shares {
-		sh.MountPoint, sh.User = "/work/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
+		sh.MountPoint, sh.User = "/shares/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
 	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))

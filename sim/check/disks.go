@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // disksChecker checks that a VM starts with the newest data on each disk, unless its owner gave the
@@ -263,8 +262,8 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 		}
 		for _, d := range c.Old.GetSpec().GetImage().GetDisks() {
 			isImage := c.Old.Spec.GetImage().Program != nil && d.ReadOnly && d.Source != nil // has no bytes of the VM
-			if isImage && (strings.HasPrefix(d.Name, "files-") || d.Name == bootspec.ModulesDisk) {
-				continue // the copy for a mount goes with that mount, and the modules go with their kernel
+			if isImage && strings.HasPrefix(d.Name, "files-") {
+				continue // the copy for a mount goes with that mount
 			}
 			isKept := func(o *logv1.Disk) bool {
 				return o.Name == d.Name && (isImage && d.Name == "root" || o.SizeMib >= d.SizeMib)

@@ -30,6 +30,9 @@ func NodePrincipal(n *logv1.Node) Principal {
 	return p
 }
 
+// RightsRevision returns a revision since which no user, token or role of a node has changed. Tokens may have expired.
+func RightsRevision(s *State) uint64 { return s.rightsRevision }
+
 // ownerOf returns the node or the user that has a key.
 func ownerOf[M any](s *State, key string) *M {
 	at, _ := s.idx.OwnerByPublicKey.Get(key)

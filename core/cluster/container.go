@@ -23,7 +23,10 @@ const keptKernels = 4
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
 func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*logv1.VMSpec, *logv1.Response) {
 	c, old := spec.GetContainer(), s.VM(op.GetName())
-	if c == nil {
+	was := records.WrittenSpec(old).GetContainer()
+	if c == nil && was != nil { // a plain spec could name another kernel
+		return nil, &logv1.Response{Error: invalidField("spec", text.KindChanged)}
+	} else if c == nil {
 		return spec, nil
 	}
 	image, kernel := s.Image(c.Reference), s.Kernels()
@@ -31,11 +34,11 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 		reference, _ := vmspec.ImageReference("", c.Reference)
 		image = s.Image(reference)
 	}
-	if was := records.WrittenSpec(old).GetContainer(); was != nil {
-		kernel = []*logv1.GuestKernel{bootspec.KernelOf(old.Spec.GetImage())}
-		if was.Reference == c.Reference && !op.ResolveImage {
-			image = s.Artifact(layers.ImageOf(old.Spec))
-		}
+	if i := old.GetSpec().GetImage(); i.GetProgram() != nil { // a restored backup has a plain spec
+		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
+	}
+	if was != nil && was.Reference == c.Reference && !op.ResolveImage {
+		image = s.Artifact(layers.ImageOf(old.Spec))
 	}
 	switch {
 	case image.GetContainer() == nil:
@@ -62,19 +65,34 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 
 // Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil. A name
 // takes precedence over a reference.
-func (s *State) Image(name string) (found *logv1.ArtifactRecord) {
-	if digest, ok := strings.CutPrefix(name, "sha256:"); ok {
-		return s.Artifact(digest)
+func (s *State) Image(name string) *logv1.ArtifactRecord {
+	digest, ok := strings.CutPrefix(name, "sha256:")
+	if !ok {
+		digest, ok = s.idx.ImageByName.Get(name)
 	}
-	reference, _ := vmspec.ImageReference("", name)
-	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		named := a.Name != "" && a.Name == name
-		if named || slices.Contains(a.GetContainer().GetReferences(), reference) {
-			found = a
-		}
-		return !named
-	})
-	return found
+	if reference, _ := vmspec.ImageReference("", name); !ok {
+		digest, _ = s.idx.ImageByReference.Get(reference)
+	}
+	return s.Artifact(digest)
+}
+
+// reindexImage updates the indexes when an artifact changes from o to n.
+func reindexImage(idx *indexes, o, n *logv1.ArtifactRecord) {
+	if isUnused(o) {
+		idx.UnusedArtifacts.Delete(sortKey(o.UnusedSince) + o.Digest)
+	}
+	if isUnused(n) {
+		idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
+	}
+	if idx.ImageByName.Delete(o.GetName()); n.GetName() != "" {
+		idx.ImageByName.Set(n.Name, n.Digest)
+	}
+	for _, reference := range o.GetContainer().GetReferences() {
+		idx.ImageByReference.Delete(reference)
+	}
+	for _, reference := range n.GetContainer().GetReferences() {
+		idx.ImageByReference.Set(reference, n.Digest)
+	}
 }
 
 // Kernels returns the kernels for VMs with container images. New VMs get the first one.

@@ -253,6 +253,20 @@ func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
 	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetImage().Kernel, fileNamed("d"))
 }
 
+func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
+	s := newContainerSite(t)
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e"), Modules: s.addFile("f")}})
+	plain := clone(s.runVM("app", referenceSpec("web")).Spec)
+	plain.GetImage().Kernel = fileNamed("b")
+	s.refuseField(updateCmd("app", plain), codeInvalid, "spec", text.KindChanged)
+
+	s.runVM("plain", plain)
+	plain = clone(plain)
+	plain.GetImage().Disks = slices.DeleteFunc(plain.GetImage().Disks, func(d *logv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
+	s.refuseField(updateCmd("plain", plain), codeInvalid, "spec.image.disks", text.DiskChanged, bootspec.ModulesDisk)
+	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetImage().Kernel, fileNamed("b"))
+}
+
 func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 	for _, digit := range []string{"0", "2"} { // before and after the digest of the container image
 		s := newContainerSite(t)

@@ -34,6 +34,11 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		s.addresses.UpdateNode(o, n)
 		s.reindexPortSpaces(o, n)
 		s.reindexKey(o.GetKey(), n.GetKey(), key)
+		if o.GetKey() != n.GetKey() || o.GetLost() != n.GetLost() || o.GetServer() != n.GetServer() || o.GetName() != n.GetName() {
+			s.rightsRevision = s.meta.Applied
+		}
+	case *logv1.Token:
+		s.rightsRevision = s.meta.Applied
 	case *logv1.ClusterVolume:
 		o, _ := old.(*logv1.ClusterVolume)
 		n, _ := now.(*logv1.ClusterVolume)
@@ -48,6 +53,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		o, _ := old.(*logv1.User)
 		n, _ := now.(*logv1.User)
 		s.reindexKey(o.GetKey(), n.GetKey(), userPrefix+n.GetName())
+		s.rightsRevision = s.meta.Applied
 	case *logv1.DedupeRecord:
 		o, _ := old.(*logv1.DedupeRecord)
 		n, _ := now.(*logv1.DedupeRecord)
@@ -55,13 +61,8 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		s.indexAnswer(key, n, 1)
 	case *logv1.ArtifactRecord:
 		o, _ := old.(*logv1.ArtifactRecord)
-		if isUnused(o) {
-			s.idx.UnusedArtifacts.Delete(sortKey(o.UnusedSince) + o.Digest)
-		}
 		n, _ := now.(*logv1.ArtifactRecord)
-		if isUnused(n) {
-			s.idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
-		}
+		reindexImage(&s.idx, o, n)
 	case *logv1.Removed:
 		if o, _ := old.(*logv1.Removed); o != nil {
 			if s.tombstoneCount--; o.Kind == logv1.Kind_KIND_VM {

@@ -34,6 +34,9 @@ type indexes struct {
 	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
 	TableRows       sortedIndex[string, string] // nettable.Revision, record key -> record key
 
+	ImageByName      sortedIndex[string, string] // name -> digest
+	ImageByReference sortedIndex[string, string] // reference of a container image -> digest
+
 	PortOwners   sortedIndex[string, string] // node, port -> VM uid
 	PortSpaces   sortedIndex[string, uint64] // port space, node -> node
 	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid

@@ -214,7 +214,9 @@ func (d *driver) checkReferences() string {
 	}
 	add(nil, d.meta.Pins)
 	for _, k := range d.Kernels() {
-		uses[k.Kernel.Digest]++
+		if uses[k.Kernel.Digest]++; k.Modules != nil {
+			uses[k.Modules.Digest]++
+		}
 		uses[k.Initrd.Digest]++
 	}
 	d.VMs("", func(vm *logv1.VM) bool {

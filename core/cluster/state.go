@@ -38,6 +38,7 @@ type State struct {
 	tombstoneCount int
 	retention      retention.Limits
 	serversVersion uint64
+	rightsRevision uint64
 
 	// dirty lists the changes since the last call of Changes, oldest first. A frozen state tracks none.
 	dirty        []Change

@@ -44,7 +44,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		was, p := old.GetImage().Program, next.GetImage().GetProgram()
-		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
+		canChange := followsSource(old, d) && p != nil && d.Name != bootspec.ModulesDisk && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
 		if !logv1.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}

@@ -141,7 +141,7 @@ func (p *prediction) resolvedSpec(spec *logv1.VMSpec, old *logv1.VM, isBeforeUpl
 	p.must(text.ContainerMissing, !keepsImage && !newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
 		return a.Container != nil && hasName(a, c.Reference)
 	}))
-	p.must(text.GuestKernelMissing, was == nil && len(p.kernels()) == 0)
+	p.must(text.GuestKernelMissing, old.GetSpec().GetImage().GetProgram() == nil && len(p.kernels()) == 0)
 	p.may(text.ContainerHasNoCommand, len(c.Args) == 0)
 	p.may(text.UnnamedVolumeUnused, len(old.GetVolumes()) > 0)
 }

@@ -54,6 +54,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse core/rollout",
 	"core",
 	"core/cluster",
+	"core/claims",
 	"core/hostindex",
 	"core/candidate core/layers core/owndisk core/secrets",
 	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
@@ -100,7 +101,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
-	"core/votes", "core/rekey", "core/candidate", "core/hostindex", "core/owndisk", "core/records", "core/retention", "core/secrets",
+	"core/votes", "core/rekey", "core/candidate", "core/claims", "core/hostindex", "core/owndisk", "core/records", "core/retention", "core/secrets",
 	"core/ipam", "core/layers", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage", "vmm/template",
 }

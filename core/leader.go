@@ -31,6 +31,7 @@ type leader struct {
 	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
 	pushedTable         uint64           // Meta.network_revision at the last push of the table
 	nextTablePushAt     int64
+	routedEverywhere    uint64 // the revision of the table that all routers had at the last tick
 
 	queued      []*raftpb.Entry // commands of clients that are not proposed yet
 	queuedBytes int
@@ -153,9 +154,11 @@ func (l *leader) tick() {
 	if settings == nil {
 		return
 	}
+	l.routedEverywhere = l.state.Revision()
 	l.state.Nodes(func(n *logv1.Node) bool {
 		if n.Host != nil {
 			l.callHost(n)
+			l.noteRouted(n)
 		}
 		if n.Host != nil && n.Host.Epoch != 0 {
 			l.checkHost(settings, n)

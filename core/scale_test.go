@@ -159,6 +159,12 @@ func (c *largeCluster) measureCreates() {
 
 func (c *largeCluster) measureHostChanges() {
 	c.measure("join", 10, func(c *largeCluster, i int) { c.addHost(len(c.hosts) + i) })
+	c.measure("move", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "vm0", Offline: true}}})
+	})
+	c.measure("drain", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: "h0"}}})
+	})
 	c.measure("lost-rack", 1, func(c *largeCluster, _ int) {
 		rack := c.hosts[:min(hostsPerRack, len(c.hosts)/2)]
 		for _, id := range rack {

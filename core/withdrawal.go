@@ -49,20 +49,21 @@ func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
 	}
 }
 
+// noteRouted lowers routedEverywhere to the revision of a node's router, if that node may send connections.
+func (l *leader) noteRouted(n *logv1.Node) {
+	if n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
+		l.routedEverywhere = min(l.routedEverywhere, l.viewOfHost(n.Id).routedRevision)
+	}
+}
+
 // confirmWithdrawals returns Grant.withdrawn. The state must have the host's reports, because an earlier one
 // could put a replica back in service.
 func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string {
 	if len(m.Withdrawing) == 0 || slices.ContainsFunc(m.Observations, func(o *logv1.Observation) bool { return o.Sequence > h.Sequence }) {
 		return nil
 	}
-	routed := l.state.Revision()
-	for n := range l.state.Nodes {
-		if n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
-			routed = min(routed, l.viewOfHost(n.Id).routedRevision)
-		}
-	}
 	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {
 		vm := l.state.VMByUID(uid)
-		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > routed
+		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere
 	})
 }

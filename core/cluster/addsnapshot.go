@@ -97,7 +97,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 	}
 	n := s.specNeed(spec)
 	n.DiskMiB += vmspec.SnapshotMiB(spec)
-	for h := range s.candidates(s.hosts.Fitting(&schedule.Need{}), n) {
+	for h := range s.emptiestFirst(n) {
 		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
 			return node, nil
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/claims"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
@@ -158,7 +159,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 		if !stopped || busy || !vm.Run || owndisk.HoldsData(vm) && len(vm.CopyNodes) == 0 || owndisk.WaitsForHost(vm) {
 			continue
 		}
-		if _, _, ok := r.claimHost(vm); ok {
+		if r.claimHost(vm) != nil {
 			vm = copyVM(vm)
 			vm.Placement.Leaving, vm.Placement.Evacuated = true, true
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
@@ -244,11 +245,11 @@ func (tx *tx) drainLive(n *logv1.Node, vm *logv1.VM, r *room) bool {
 	if !tx.canDrainLive(n, vm) {
 		return false
 	}
-	h, ok := tx.liveTarget(r, vm, nil)
-	if ok {
-		tx.startLiveMigration(vm, tx.Node(h.ID), &logv1.MigrateVMOp{})
+	to := tx.liveTarget(r, vm, nil)
+	if to != nil {
+		tx.startLiveMigration(vm, to, &logv1.MigrateVMOp{})
 	}
-	return ok
+	return to != nil
 }
 
 func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
@@ -310,27 +311,19 @@ func (s *State) countLeaving(node uint64) (n int) {
 	return n
 }
 
-// room is a scratch copy of the hosts' free capacity, for planning several moves at once. A claim
-// reduces the capacity in the room, and does not change the state.
+// room is the hosts' free capacity, for planning several moves at once.
 type room struct {
-	s            *State
-	hosts        []*schedule.Host // sorted by Key, emptiest first
-	unmetNeeds   []schedule.Need  // needs that no host could satisfy
-	claimedPorts map[uint64][]schedule.Taken
-	// Number of claimed devices, by host and kind.
-	claimedDevices map[uint64]map[string]int
-	replicas       map[string][]schedule.Replica // by service
+	*claims.Ledger
+	s          *State
+	beside     []uint64
+	unmetNeeds []schedule.Need // needs that no host could satisfy
 }
 
 // newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
 // that are already leaving is claimed.
 func (s *State) newRoom(beside ...uint64) *room {
-	r := &room{s: s, claimedPorts: map[uint64][]schedule.Taken{}, claimedDevices: map[uint64]map[string]int{}, replicas: map[string][]schedule.Replica{}}
-	for h := range s.emptiestFirst(schedule.Need{}) {
-		if !slices.Contains(beside, h.ID) {
-			r.hosts = append(r.hosts, h)
-		}
-	}
+	site := claims.Site{Hosts: &s.hosts, Node: s.Node, Host: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
+	r := &room{Ledger: claims.New(site), s: s, beside: beside}
 	s.idx.LeavingVMs.Scan(func(_, name string) bool {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
 			r.claimHost(vm)
@@ -340,76 +333,29 @@ func (s *State) newRoom(beside ...uint64) *room {
 	return r
 }
 
-// claimHost claims capacity for a VM on the host that placeVM would choose.
-func (r *room) claimHost(vm *logv1.VM) (h *schedule.Host, need schedule.Need, ok bool) {
-	need = r.s.vmNeed(vm)
+// claimHost claims capacity for a VM on the host that placeVM would choose. The result is nil if no host fits.
+func (r *room) claimHost(vm *logv1.VM) (to *logv1.Node) {
+	need := r.s.vmNeed(vm)
 	if slices.ContainsFunc(r.unmetNeeds, func(f schedule.Need) bool { return need.AtLeast(&f) }) {
-		return nil, need, false
+		return nil
 	}
-	holds := vm.GetRunner().GetNodes()
-	if h, ok = r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && len(need.Replicas) == 0 }); ok {
-		return h, need, true
+	if len(need.Replicas) == 0 {
+		if to = r.s.Node(r.ClaimAmong(vm.GetRunner().GetNodes(), vm, need, nil)); to != nil {
+			return to
+		}
 	}
-	if h, ok = r.claimMatching(vm, need, func(*schedule.Host) bool { return true }); !ok {
+	if to = r.claimTarget(vm, need, nil, nil); to == nil {
 		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
-	return h, need, ok
+	return to
 }
 
-// claimMatching claims need on the emptiest host that fits and that the filter will accepts.
-func (r *room) claimMatching(vm *logv1.VM, need schedule.Need, will func(*schedule.Host) bool) (h *schedule.Host, ok bool) {
-	r.updateAvailability(need, vm.Uid)
-	need.Assume(r.replicas[vm.Spec.GetService()])
-	id, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
-		for _, h := range r.hosts {
-			if will(h) && !yield(h) {
-				return
-			}
-		}
-	}, need)
-	if !ok {
-		return nil, false
+// claimTarget claims need on the wanted host, or with nil on the best one. The result is nil if no such host fits.
+func (r *room) claimTarget(vm *logv1.VM, need schedule.Need, wanted *logv1.Node, accepts func(id uint64) bool) *logv1.Node {
+	if wanted != nil {
+		return r.s.Node(r.ClaimAmong([]uint64{wanted.Id}, vm, need, accepts))
 	}
-	i := slices.IndexFunc(r.hosts, func(h *schedule.Host) bool { return h.ID == id })
-	h = r.hosts[i]
-	h.Used = h.Used.Add(need.Resources)
-	if h.Instances++; vm.Spec.GetService() != "" {
-		r.replicas[vm.Spec.Service] = append(r.replicas[vm.Spec.Service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
-	}
-	for _, p := range need.Ports {
-		r.claimedPorts[id] = append(r.claimedPorts[id], schedule.Taken{Port: p, By: vm.Name})
-	}
-	for _, d := range need.Devices {
-		if r.claimedDevices[id] == nil {
-			r.claimedDevices[id] = map[string]int{}
-		}
-		r.claimedDevices[id][d.Kind] += d.Count
-	}
-	for ; i+1 < len(r.hosts) && r.hosts[i+1].Key() < h.Key(); i++ {
-		r.hosts[i], r.hosts[i+1] = r.hosts[i+1], r.hosts[i]
-	}
-	return h, true
-}
-
-// updateAvailability updates each host's taken ports and available devices for need, counting both
-// placements and claims.
-func (r *room) updateAvailability(need schedule.Need, uid string) {
-	for _, h := range r.hosts {
-		h.Taken = nil
-		r.s.fillPortsAndDevices(h, need, uid)
-		if len(need.Ports) > 0 {
-			for _, id := range r.s.nodesSharingPorts(h.ID) {
-				for _, t := range r.claimedPorts[id] {
-					if slices.Contains(need.Ports, t.Port) {
-						h.Taken = append(h.Taken, t)
-					}
-				}
-			}
-		}
-		for _, d := range need.Devices {
-			h.Devices[d.Kind] -= min(h.Devices[d.Kind], r.claimedDevices[h.ID][d.Kind])
-		}
-	}
+	return r.s.Node(r.Claim(vm, need, accepts))
 }
 
 // DrainMoves predicts the outcome for each VM if nodes are drained together, without changing the
@@ -425,7 +371,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	}
 	r := s.newRoom(beside...)
 	for _, n := range nodes {
-		list = append(list, s.predictNodeDrain(r, n, stopLocal, beside)...)
+		list = append(list, s.predictNodeDrain(r, n, stopLocal)...)
 	}
 	for _, m := range list {
 		m.Message = text.Sentence(m.Message)
@@ -435,7 +381,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 
 // predictNodeDrain returns the next step of each VM on a node, in the order of their priority. Each
 // predicted move uses up capacity in r, so that later VMs are not promised the same resources.
-func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside []uint64) (list []*logv1.DrainMove) {
+func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
 		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
@@ -447,14 +393,14 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 		}
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal || n.GetDrain().GetStopLocal())}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
-			if h, ok := s.liveTarget(r, vm, nil); ok {
-				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMoveLive.With(s.Node(h.ID).Name, lost)+awaits
+			if to := s.liveTarget(r, vm, nil); to != nil {
+				m.Node, m.Message = to.Name, text.WouldMoveLive.With(to.Name, lost)+awaits
 				list = append(list, m)
 				continue
 			}
 			if owndisk.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
-				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(beside, s.liveNeed(vm), whyUnfit))
+				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(vm, s.liveNeed(vm), whyUnfit))
 				if stopLocal || n.GetDrain().GetStopLocal() {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}
@@ -481,10 +427,9 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 				m.Message = text.PlanStopped.With(lost)
 				break
 			}
-			h, need, ok := r.claimHost(vm)
-			if relief := service.ReliefFor(vm, otherReplicas(s, vm)); ok {
-				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMove.With(s.Node(h.ID).Name, lost)+relief.Clause()
-			} else if m.Message = r.whyNoHost(beside, need, nil) + lost; !relief.Relieved {
+			if to, relief := r.claimHost(vm), service.ReliefFor(vm, otherReplicas(s, vm)); to != nil {
+				m.Node, m.Message = to.Name, text.WouldMove.With(to.Name, lost)+relief.Clause()
+			} else if m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost; !relief.Relieved {
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
@@ -516,29 +461,17 @@ func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 	return "; " + text.It.With(why)
 }
 
-// whyNoHost lists why the hosts other than beside can't satisfy need, naming at most three. unfit,
+// whyNoHost lists why the hosts of the room can't satisfy the need of a VM, naming at most three. unfit,
 // if not nil, returns a further reason for a host.
-func (r *room) whyNoHost(beside []uint64, need schedule.Need, unfit func(*logv1.Node) string) string {
-	left := map[uint64]*schedule.Host{}
-	for _, h := range r.hosts {
-		left[h.ID] = h
-	}
+func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Node) string) string {
 	var why []string
-	others := 0
 	r.s.Nodes(func(n *logv1.Node) bool {
-		if n.Host == nil || n.Lost || slices.Contains(beside, n.Id) {
-			return true
+		if n.Host != nil && !n.Lost && !slices.Contains(r.beside, n.Id) {
+			why = append(why, n.Name+" "+strings.Join(candidate.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit), ", "))
 		}
-		if others++; len(why) == 3 {
-			return true
-		}
-		h := left[n.Id]
-		if h == nil {
-			h = candidate.Host(n, r.s.vcpuOvercommit())
-		}
-		why = append(why, n.Name+" "+strings.Join(candidate.ObstacleTexts(h, need, n, unfit), ", "))
-		return true
+		return len(why) < 3
 	})
+	others := r.s.hosts.CountExcept(r.beside)
 	if others == 0 {
 		return text.NoOtherHost.With()
 	}

@@ -116,14 +116,13 @@ const MaxAddress = 300
 
 // NodeAt returns the member with an address, or nil. Nodes verify a key by its address, so a host
 // must not take the address of another member.
-func (s *State) NodeAt(address string) (found *logv1.Node) {
-	s.Nodes(func(n *logv1.Node) bool {
-		if n.Address == address && !n.Lost && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
-			found = n
+func (s *State) NodeAt(address string) *logv1.Node {
+	for id := range s.addresses.NodesAt(address) {
+		if n := s.Node(id); n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
+			return n
 		}
-		return found == nil
-	})
-	return found
+	}
+	return nil
 }
 
 // HasOnly reports whether a node is the only one in the cluster.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
@@ -101,12 +102,11 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 		return tx.migrateOffline(vm, to, op.ValidateOnly)
 	}
 	r := tx.newRoom(vm.Placement.NodeId)
-	h, ok := tx.liveTarget(r, vm, to)
-	if !ok {
+	target := tx.liveTarget(r, vm, to)
+	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), true)
 	}
-	vm = tx.startLiveMigration(vm, tx.Node(h.ID), op)
-	return vmResponse(vm)
+	return vmResponse(tx.startLiveMigration(vm, target, op))
 }
 
 // whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
@@ -213,26 +213,26 @@ func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
 
 // liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
 // only that host is considered. Hosts with the VM's Nix runner are preferred.
-func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Host, bool) {
+func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	from, need := s.Node(vm.Placement.NodeId), s.liveNeed(vm)
-	fits := func(h *schedule.Host) bool {
-		return h.ID != from.Id && (to == nil || h.ID == to.Id) && s.whyUnfitTarget(vm, from, s.Node(h.ID)) == ""
+	fits := func(id uint64) bool {
+		return id != from.Id && (to == nil || id == to.Id) && s.whyUnfitTarget(vm, from, s.Node(id)) == ""
 	}
 	if volumes := copySite(s).VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
 		less := need
 		for _, v := range volumes {
 			less.DiskMiB -= reserve.VolumeMiB(v)
 		}
-		if h, ok := r.claimMatching(vm, less, func(h *schedule.Host) bool { return copySite(s).HasCopiesOn(vm, h.ID) && fits(h) }); ok {
-			return h, true
+		if id := r.ClaimAmong(copies.InSet(volumes[0]), vm, less, func(id uint64) bool { return copySite(s).HasCopiesOn(vm, id) && fits(id) }); id != 0 {
+			return s.Node(id)
 		}
 	}
 	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 && len(need.Replicas) == 0 {
-		if h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && fits(h) }); ok {
-			return h, true
+		if id := r.ClaimAmong(holds, vm, need, fits); id != 0 {
+			return s.Node(id)
 		}
 	}
-	return r.claimMatching(vm, need, fits)
+	return r.claimTarget(vm, need, to, fits)
 }
 
 // refuseNoTarget returns the refusal of a move for which no host fits.
@@ -246,11 +246,9 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 		unfit = func(n *logv1.Node) string { return s.whyUnfitTarget(vm, from, n) }
 	}
 	if to == nil {
-		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost([]uint64{from.Id}, need, unfit), advice)
+		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost(vm, need, unfit), advice)
 	}
-	h := candidate.Host(to, s.vcpuOvercommit())
-	s.fillPortsAndDevices(h, need, vm.Uid)
-	why := candidate.ObstacleTexts(h, need, to, unfit)
+	why := candidate.ObstacleTexts(s.hostFor(to.Id, need, vm.Uid), need, to, unfit)
 	if len(why) == 0 { // leaving VMs have claimed the capacity
 		why = append(why, text.RoomReserved.With())
 	}
@@ -295,8 +293,8 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
 	r := tx.newRoom(vm.Placement.NodeId)
 	need := tx.vmNeed(vm)
-	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
-	if !ok {
+	target := r.claimTarget(vm, need, to, nil)
+	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, need, false)
 	}
 	vm = copyVM(vm)
@@ -306,7 +304,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 		Wanted: to.GetId(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(), Message: text.StoppingOn.With(vm.Placement.Node),
 	}
 	if validateOnly {
-		vm.Migration.To = tx.Node(h.ID).Name
+		vm.Migration.To = target.Name
 		return vmResponse(vm)
 	}
 	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))

@@ -3,7 +3,6 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/schedule"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -32,9 +31,9 @@ func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVM
 	for _, port := range p.Ports { // the placement may still have those of an earlier spec
 		need.Ports = append(need.Ports, candidate.Port(port))
 	}
-	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
-	if !ok {
+	target := r.claimTarget(vm, need, to, nil)
+	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, need, false)
 	}
-	return vmResponse(tx.startLiveMigration(vm, tx.Node(h.ID), op))
+	return vmResponse(tx.startLiveMigration(vm, target, op))
 }

@@ -91,8 +91,7 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		for id := range s.hosts.Fitting(&n) { // a call of candidates would allocate more for each create
-			h := candidate.Host(s.Node(id), s.vcpuOvercommit())
-			if s.fillPortsAndDevices(h, n, ""); !yield(h) {
+			if !yield(s.hostFor(id, n, "")) {
 				return
 			}
 		}
@@ -103,12 +102,18 @@ func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 func (s *State) candidates(ids iter.Seq[uint64], n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		for id := range ids {
-			h := candidate.Host(s.Node(id), s.vcpuOvercommit())
-			if s.fillPortsAndDevices(h, n, ""); !yield(h) {
+			if !yield(s.hostFor(id, n, "")) {
 				return
 			}
 		}
 	}
+}
+
+// hostFor returns a host, with the ports and devices of n that are available to the VM uid.
+func (s *State) hostFor(id uint64, n schedule.Need, uid string) *schedule.Host {
+	h := candidate.Host(s.Node(id), s.vcpuOvercommit())
+	s.fillPortsAndDevices(h, n, uid)
+	return h
 }
 
 // fillPortsAndDevices records in h which ports and devices of n are available to the VM uid, and which networks are not.
@@ -179,9 +184,7 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 	}
 	if records.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
 		if w := s.Node(vm.Migration.Wanted); w != nil && candidate.IsSchedulable(w) {
-			h := candidate.Host(w, s.vcpuOvercommit())
-			s.fillPortsAndDevices(h, n, "")
-			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{h}), n); ok {
+			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{s.hostFor(w.Id, n, "")}), n); ok {
 				return id, hv, ok
 			}
 		}

@@ -114,7 +114,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 	if exists = exists && !onlyChecked && UIDOf(newest) == UIDOf(r); exists {
 		r = newest
 	}
-	if r.GetRevision() != tx.index && tx.cmd.Tags == nil {
+	if tx.cmd.Tags == nil && (r.GetRevision() != tx.index || r.GetChangeRevision() == tx.index && r == resultOf(resp)) {
 		return
 	}
 	tags := r.GetTags()

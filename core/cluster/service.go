@@ -28,7 +28,7 @@ func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
 	if relief.Await != "" {
 		return false
 	}
-	if _, _, fits := r.claimHost(vm); !fits || relief.StandIn == nil {
+	if fits := r.claimHost(vm) != nil; !fits || relief.StandIn == nil {
 		return fits || relief.Relieved
 	}
 	if tx.cmd.GetPlace() == nil || tx.subjectVM != nil { // a uid needs an entry of its own, which the leader proposes

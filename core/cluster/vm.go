@@ -50,6 +50,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
 		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: command.PowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
+	if tx.cmd.GetRequestId() != "" && tx.cmd.GetCreateVm() == op { // recordUserChange would store the VM again
+		vm.ChangeRevision = tx.index
+	}
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}

@@ -46,6 +46,17 @@ type host struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index { return Index{*x.hosts.Copy(), *x.trees.Copy()} }
 
+// CountExcept returns the number of hosts that are not among the distinct ids.
+func (x *Index) CountExcept(ids []uint64) int {
+	count := x.hosts.Len()
+	for _, id := range ids {
+		if _, ok := x.hosts.Get(id); ok {
+			count--
+		}
+	}
+	return count
+}
+
 // String returns all entries, for comparisons in tests.
 func (x *Index) String() string {
 	var b strings.Builder

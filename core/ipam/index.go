@@ -24,6 +24,7 @@ type Index struct {
 	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
 	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
 	nodePorts sorted.Map[uint32, int]                   // port -> number of nodes that use it
+	nodes     sorted.Map[string, uint64]                // by nodeKeys
 	portCount int                                       // of all published ranges
 
 	services sorted.Map[string, serviceAddress] // service, network
@@ -44,7 +45,7 @@ type Owner struct {
 func (x *Index) Copy() Index {
 	return Index{
 		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(),
-		*x.nodePorts.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+		*x.nodePorts.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
 	}
 }
 
@@ -52,7 +53,7 @@ func (x *Index) Copy() Index {
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.nodePorts.Keys(), x.nodePorts.Values())
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.nodePorts.Keys(), x.nodePorts.Values(), x.nodes.Keys())
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
@@ -104,6 +105,12 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetAddress() != now.GetAddress() || old.GetLost() != now.GetLost() {
 		x.countNodePorts(old, -1)
 		x.countNodePorts(now, +1)
+		for _, key := range nodeKeys(old) {
+			x.nodes.Delete(key)
+		}
+		for _, key := range nodeKeys(now) {
+			x.nodes.Set(key, now.Id)
+		}
 	}
 }
 

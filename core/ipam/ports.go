@@ -215,14 +215,14 @@ func sameHostPorts(a, b *logv1.PortForward) bool {
 // divert the guests' connections to such an address.
 func (x *Index) checkNodes(field string, p *logv1.PortForward, r PortRules) *logv1.Error {
 	a, err := netip.ParseAddr(p.Address)
-	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address)
+	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address) || x.hasNodeWith(byMachineAddress, p.Address)
 	last, isUsed := vmspec.LastPort(vmspec.HostPorts(p)), false
 	x.nodePorts.Ascend(p.HostPort, func(port uint32, _ int) bool {
 		isUsed = port <= last
 		return false
 	})
 	for n := range r.Nodes {
-		if known && !isUsed {
+		if !isUsed {
 			break
 		}
 		for _, own := range portsOfNode(n) {
@@ -230,7 +230,6 @@ func (x *Index) checkNodes(field string, p *logv1.PortForward, r PortRules) *log
 				return errState(field, text.PortOfNode, own, n.Name)
 			}
 		}
-		known = known || slices.ContainsFunc(n.Host.GetNetwork().GetAddresses(), func(own string) bool { return strings.HasPrefix(own, p.Address+"/") })
 	}
 	if !known {
 		return errState(field+".address", text.PortAddressUnknown, p.Address)

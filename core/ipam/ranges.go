@@ -30,6 +30,7 @@ type Site struct {
 	ClusterID string
 	Networks  iter.Seq[*logv1.ClusterNetwork]
 	Nodes     iter.Seq[*logv1.Node]
+	Owners    *Index
 	// Founder is the first node, while it is not among Nodes.
 	Founder *logv1.AddNodeOp
 }

@@ -2,7 +2,6 @@ package nettable
 
 import (
 	"bytes"
-	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -33,7 +32,7 @@ func CleanReport(host *logv1.Node, r *logv1.HostNetwork, site ipam.Site) *logv1.
 	if _, known := logv1.NetworkMode_name[int32(r.Mode)]; !known {
 		out.Mode = logv1.NetworkMode_NETWORK_MODE_NONE
 	}
-	if len(r.PublicKey) == keyBytes && (bytes.Equal(r.PublicKey, host.Host.GetNetwork().GetPublicKey()) || !isKeyUsed(r.PublicKey, site.Nodes)) {
+	if len(r.PublicKey) == keyBytes && (bytes.Equal(r.PublicKey, host.Host.GetNetwork().GetPublicKey()) || !site.Owners.HasPublicKey(r.PublicKey)) {
 		out.PublicKey = r.PublicKey
 	}
 	peers := slices.Compact(slices.Sorted(slices.Values(r.UnreachablePeers)))
@@ -50,15 +49,6 @@ func CleanReport(host *logv1.Node, r *logv1.HostNetwork, site ipam.Site) *logv1.
 		})
 	}
 	return out
-}
-
-func isKeyUsed(key []byte, nodes iter.Seq[*logv1.Node]) bool {
-	for n := range nodes {
-		if !n.Lost && bytes.Equal(n.Host.GetNetwork().GetPublicKey(), key) {
-			return true
-		}
-	}
-	return false
 }
 
 // CleanAddresses returns the reported addresses that a machine can have. All hosts treat them as those of a node, so

@@ -17,9 +17,10 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	owner := &logv1.Node{Id: 1, Host: &logv1.HostState{Network: &logv1.HostNetwork{PublicKey: key}}}
 	host := &logv1.Node{Id: 2, Host: &logv1.HostState{}}
 	site := ipam.Site{
-		Nodes:    slices.Values([]*logv1.Node{owner, host}),
+		Owners:   &ipam.Index{},
 		Networks: slices.Values([]*logv1.ClusterNetwork{{Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16"}}}),
 	}
+	site.Owners.UpdateNode(nil, owner)
 	report := &logv1.HostNetwork{
 		Mode: 9, Detail: "\x1b[2J" + strings.Repeat("ä", 1000), PublicKey: key,
 		Addresses: []string{"web", "10.0.0.2/24", "10.210.0.5/32", "::ffff:10.210.0.5/128", "169.254.169.254/32", ipam.Prefix6("").String()},
@@ -39,7 +40,7 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	if CleanReport(owner, report, site).PublicKey == nil {
 		t.Error("the owner has lost its key")
 	}
-	if owner.Lost = true; CleanReport(host, report, site).PublicKey == nil {
+	if site.Owners.UpdateNode(owner, &logv1.Node{Id: 1, Host: owner.Host, Lost: true}); CleanReport(host, report, site).PublicKey == nil {
 		t.Error("the key of a lost node is not free")
 	}
 }

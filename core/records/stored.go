@@ -4,14 +4,28 @@ import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 
 // ShortenVM returns a VM in the form that is encoded. If both specs have the same source, only the written one keeps it.
 func ShortenVM(vm *logv1.VM) *logv1.VM {
-	source := vm.GetWrittenSpec().GetSource()
-	if source == nil || !logv1.Equal(&logv1.VMSpec{Source: source}, &logv1.VMSpec{Source: vm.Spec.GetSource()}) {
+	if !hasSourceTwice(vm) {
 		return vm
 	}
 	vm = logv1.Shallow(vm)
 	vm.Spec = logv1.Shallow(vm.Spec)
 	vm.Spec.Source = nil
 	return vm
+}
+
+func hasSourceTwice(vm *logv1.VM) bool {
+	a, b := vm.GetWrittenSpec(), vm.GetSpec()
+	switch a.GetSource().(type) {
+	case *logv1.VMSpec_Image:
+		return logv1.Equal(a.GetImage(), b.GetImage())
+	case *logv1.VMSpec_Process:
+		return logv1.Equal(a.GetProcess(), b.GetProcess())
+	case *logv1.VMSpec_Nixos:
+		return logv1.Equal(a.GetNixos(), b.GetNixos())
+	case *logv1.VMSpec_Flake:
+		return logv1.Equal(a.GetFlake(), b.GetFlake())
+	}
+	return false // a container image is resolved
 }
 
 // ExpandVM undoes ShortenVM, and changes its argument.
@@ -28,7 +42,10 @@ func NewAnswer(cmd *logv1.Command, resp *logv1.Response) *logv1.DedupeRecord {
 	if sent == nil || !logv1.Equal(sent, resp.GetVm().GetWrittenSpec()) {
 		return &logv1.DedupeRecord{Response: resp}
 	}
-	vm := logv1.Shallow(ShortenVM(resp.GetVm()))
+	vm := ShortenVM(resp.GetVm())
+	if vm == resp.GetVm() {
+		vm = logv1.Shallow(vm)
+	}
 	vm.WrittenSpec = nil
 	return &logv1.DedupeRecord{Response: &logv1.Response{Revision: resp.Revision}, CreatedVm: logv1.Encode(vm)}
 }

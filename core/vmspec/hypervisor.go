@@ -106,10 +106,13 @@ func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 	if s.GetMachine() != 0 && s.GetImage() == nil {
 		return invalidField("spec.machine", text.MachineNeedsQEMU)
 	}
-	able := hypervisor.Able(Wanted(s))
-	k := hypervisor.Get(h)
+	k, wanted := hypervisor.Get(h), Wanted(s)
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
 		return invalidField("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
+	}
+	able := hypervisor.Able(wanted)
+	if k == nil && len(able) > 0 || slices.Contains(able, k) {
+		return nil
 	}
 	left := hypervisor.Able(0) // the kinds that support every capability checked so far
 	if k != nil {

@@ -151,5 +151,7 @@ func (l requestLog) write(ctx context.Context, spec connect.Spec, receipt *gate.
 	add(slog.String("name", gate.Truncate(name)), name != "")
 	add(slog.Uint64("revision", receipt.Revision), receipt.Revision != 0)
 	add(slog.String("error", gate.Truncate(message)), err != nil)
-	l.log.LogAttrs(ctx, level, "request", attrs...)
+	line := slog.NewRecord(time.Now(), level, "request", 0) // the logger would look up its caller for each line
+	line.AddAttrs(attrs...)
+	_ = l.log.Handler().Handle(ctx, line) // as the logger does
 }

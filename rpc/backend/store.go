@@ -34,6 +34,9 @@ type Node interface {
 	// Read returns a frozen state: linearizable, or the local copy if stale is set. Only servers call
 	// it.
 	Read(ctx context.Context, stale bool) (*cluster.State, error)
+	// Recent returns a frozen local state without a wait, or nil. The state has each change of rights, and may lack
+	// the other changes of the last tenth of a second.
+	Recent() *cluster.State
 	// One is a cheaper Read for a single VM. Only servers call it.
 	One(ctx context.Context, name string, stale bool) (*cluster.One, error)
 	// Await returns the local state once its revision exceeds after, or shortly before ctx ends. Only
@@ -118,6 +121,14 @@ func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error
 		return err
 	}
 	return apierr.From(ask(view))
+}
+
+// DecideRecent is a cheaper Decide, for a question that the state of Recent may accept.
+func (s Store) DecideRecent(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+	if view := s.Recent(); view != nil && ask(view) == nil {
+		return nil
+	}
+	return s.Decide(ctx, ask)
 }
 
 // Change is a command with its result.

@@ -122,7 +122,11 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 		}
 		return c, backend.ErrRemoved(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)
 	}
-	err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {
+	decide := g.store.DecideRecent
+	if c.use.Purpose != 0 { // a use depends on placements
+		decide = g.store.Decide
+	}
+	err := decide(ctx, func(view *cluster.State) *logv1.Error {
 		c.Principal = view.Principal(c.Credential)
 		if c.Node != nil && path == blixardv1connect.ImageServiceListImagesProcedure { // a host deletes the images that are not listed
 			return nil

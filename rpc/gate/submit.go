@@ -116,7 +116,7 @@ func (s *Submitter) prepare(ctx context.Context, change *backend.Change) error {
 // admit returns why the caller's command must not enter the log.
 func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 	if command.AddsData(cmd) {
-		if err := s.store.Decide(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
+		if err := s.store.DecideRecent(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
 			return err
 		}
 	}

@@ -93,6 +93,8 @@ func (n *Node) Read(_ context.Context, stale bool) (*cluster.State, error) {
 	return n.State.Freeze(), nil
 }
 
+func (n *Node) Recent() *cluster.State { return nil }
+
 func (n *Node) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
 	view, err := n.Read(ctx, stale)
 	if err != nil {

@@ -44,6 +44,13 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	return r.View, err
 }
 
+func (d *daemon) Recent() *cluster.State {
+	if live := d.live.Load(); live != nil {
+		return live.loop.recent.Load()
+	}
+	return nil
+}
+
 func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
 	live := d.live.Load()
 	if live == nil {

@@ -18,10 +18,12 @@ type loop struct {
 	env    core.Env
 	inbox  *inbox
 	status atomic.Pointer[core.Status]
-	// view is a frozen copy of the node's current state, or nil. The access checks of each request use it
-	// without a step. A frozen state makes the next changes slower, so view is renewed only after a read.
+	// view is a frozen copy of the node's current state, or nil. A frozen state makes the next changes
+	// slower, so view is renewed only after a read.
 	view        atomic.Pointer[cluster.State]
 	viewWasRead atomic.Bool
+	// recent is the last view, until rights change or a tick finds it outdated. The access checks of each request use it.
+	recent atomic.Pointer[cluster.State]
 	// onStep, if set, is called with the output of every step.
 	onStep func(core.Output)
 	// onRemoved, if set, is called once when the cluster has removed this node.
@@ -45,6 +47,7 @@ func newLoop(node *core.Node, env core.Env, in *inbox) *loop {
 func (l *loop) run() {
 	defer close(l.done)
 	defer l.view.Store(nil)
+	defer l.recent.Store(nil)
 	var batch []core.Input
 	for {
 		if batch = l.inbox.takeAll(batch); batch == nil {
@@ -62,6 +65,7 @@ func (l *loop) run() {
 		l.publishStatus()
 		if l.view.Load() == nil && l.viewWasRead.Swap(false) {
 			l.view.Store(l.node.View())
+			l.recent.Store(l.node.View())
 		}
 	}
 }
@@ -71,8 +75,11 @@ func (l *loop) stepNode(now core.Time, in core.Input) error {
 	if err != nil {
 		return fmt.Errorf("the node can't continue after %T: %w", in, err)
 	}
-	if v := l.view.Load(); v != nil && v.Revision() != l.node.State().Revision() {
-		l.view.Store(nil) // before the replies, so that a client reads its own writes
+	if v := l.recent.Load(); v != nil && v.Revision() != l.node.State().Revision() { // before the replies, so that a client reads its own writes
+		l.view.Store(nil)
+		if in == (core.Tick{}) || v.Revision() < cluster.RightsRevision(l.node.State()) {
+			l.recent.Store(nil)
+		}
 	}
 	if l.onStep != nil {
 		l.onStep(out)

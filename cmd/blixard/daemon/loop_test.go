@@ -72,7 +72,7 @@ func TestCreateStaysCheap(t *testing.T) {
 		name       string
 		got, limit float64
 	}{
-		{"allocations of the client and the server", allocations, 660},
+		{"allocations of the client and the server", allocations, 535},
 		{"bytes of the log entry", size(core.Log, ""), 900},
 		{"bytes of the VM's record", size(core.State, "v/"), 860},
 		{"bytes of the remembered answer", size(core.State, "d/"), 320},
@@ -95,6 +95,26 @@ func TestLocalReadSeesTheLastChange(t *testing.T) {
 	d.live.Load().stopNode()
 	if _, err := d.Read(context.Background(), true); err == nil {
 		t.Error("a stopped node has answered")
+	}
+}
+
+func TestRecentStateLacksDeletedToken(t *testing.T) {
+	d, c := startServer(t)
+	for range 20 {
+		request := &blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "ci", Role: blixardv1.Role_ROLE_VIEWER}
+		if _, err := c.API.Access.CreateToken(t.Context(), request); err != nil {
+			t.Fatal(err)
+		}
+		view, err := d.Read(t.Context(), true)
+		if err == nil {
+			_, err = c.API.Access.DeleteToken(t.Context(), &blixardv1.DeleteTokenRequest{Id: view.Tokens()[0].Id})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if view := d.Recent(); view != nil && len(view.Tokens()) > 0 {
+			t.Fatal("the access checks still accept the token")
+		}
 	}
 }
 

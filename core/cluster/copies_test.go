@@ -494,3 +494,18 @@ func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
 	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.ant})
 }
+
+func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
+	s := newCopyFixture(t)
+	s.fenceHost(s.ant, false)
+	s.runHosts()
+	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsAbsent.With("data", "ant", "10m"))), true)
+
+	s.setNextTime(s.meta.LoggedTime + 601e9)
+	s.apply(&logv1.PlaceOp{})
+	s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsBehind.With("data", "cat"))), true)
+
+	s.runHosts()
+	wantEqual(t, strings.Contains(s.explain(), "cat can take over"), true)
+}

@@ -241,7 +241,26 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 			return "; " + text.OrRecoverVolume.With(volumes[0].Name, n.Name)
 		}
 	}
-	return "; " + text.CopiesNotCurrent.With()
+	return "; " + text.CopiesNotCurrent.With() + s.describeRepair(volumes)
+}
+
+// describeRepair returns how the first volume that has a usable writer and lacks a current copy gets one, or "".
+func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
+	i := slices.IndexFunc(volumes, func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSet(v)) < Wanted(v) })
+	if i < 0 {
+		return ""
+	}
+	v, note := volumes[i], describeShortage(volumes[i:])
+	for _, c := range v.Copies {
+		switch m, host := c.Mirror, s.Node(c.NodeId).GetName(); {
+		case m == nil || m.InSync || m.Retiring:
+		case m.AbsentSince == 0:
+			return "; " + text.CopyIsBehind.With(v.Name, host)
+		default:
+			note = "; " + text.CopyIsAbsent.With(v.Name, host, text.Millis(s.Settings.GetCopyAbsenceMs()))
+		}
+	}
+	return note
 }
 
 // describeTakeover says what the responding hosts with all data of a VM would do after the loss of its host.

@@ -64,6 +64,10 @@ var (
 	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
 	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
+	CopyIsAbsent = define("CopyIsAbsent",
+		"the copy of %[1]s on %[2]s catches up when it is usable again, or is replaced after %[3]s if another host fits", "")
+	CopyIsBehind = define("CopyIsBehind", "the copy of %[1]s on %[2]s is not up to date yet; 'blixard volume list' shows the progress", "")
+
 	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
 
 	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")

@@ -60,6 +60,9 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 			}
 		}
 	}
+	if len(need.Ports) == 0 {
+		return h
+	}
 	for _, other := range l.site.SharingPorts(id) {
 		for _, t := range l.claims[other].ports {
 			if slices.Contains(need.Ports, t.Port) {

@@ -261,10 +261,19 @@ func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
 	s.refuseField(updateCmd("app", plain), codeInvalid, "spec", text.KindChanged)
 
 	s.runVM("plain", plain)
+	other := clone(plain)
+	other.GetImage().Initrd = fileNamed("c")
+	s.refuseField(updateCmd("plain", other), codeInvalid, "spec.image.kernel", text.KernelChanged)
 	plain = clone(plain)
 	plain.GetImage().Disks = slices.DeleteFunc(plain.GetImage().Disks, func(d *logv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
 	s.refuseField(updateCmd("plain", plain), codeInvalid, "spec.image.disks", text.DiskChanged, bootspec.ModulesDisk)
 	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetImage().Kernel, fileNamed("b"))
+}
+
+func TestReferenceCannotLookLikeADigest(t *testing.T) {
+	s := newContainerSite(t)
+	op := &logv1.AddContainerOp{Digest: fileNamed("1").Digest, Container: &logv1.ContainerConfig{References: []string{"sha256:x"}}}
+	s.refuseField(op, codeInvalid, "container.references[0]", text.ReferenceInvalid, "sha256:x")
 }
 
 func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {

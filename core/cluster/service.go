@@ -41,6 +41,7 @@ func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
 		standIn.StandInFor = vm.Name
 		tx.putRecord(vmKey(standIn.Name), standIn)
 		tx.addEvent("VMStandsIn", standIn.Name, standIn.Placement.GetNode(), text.VMStandsIn.With(vm.Name))
+		tx.retryPending() // the room may count the stand-in twice
 	}
 	return standIn == nil
 }

@@ -102,7 +102,7 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
 	}
-	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetAddress() != now.GetAddress() || old.GetLost() != now.GetLost() {
+	if old == nil || now == nil || old.Host.GetNetwork() != now.Host.GetNetwork() || old.Address != now.Address || old.Lost != now.Lost {
 		x.countNodePorts(old, -1)
 		x.countNodePorts(now, +1)
 		for _, key := range nodeKeys(old) {

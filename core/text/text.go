@@ -93,8 +93,11 @@ func (t *Template) With(args ...any) string {
 }
 
 func formatArgument(a any) string {
-	s := strings.ToValidUTF8(fmt.Sprint(a), "\uFFFD")
-	if strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
+	s, isString := a.(string)
+	if !isString {
+		s = fmt.Sprint(a)
+	}
+	if s = strings.ToValidUTF8(s, "\uFFFD"); strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
 		return s
 	}
 	s = strings.Map(func(r rune) rune {

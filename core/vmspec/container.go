@@ -64,7 +64,7 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 		switch name, err := ImageReference(at, r); {
 		case err != nil:
 			return err
-		case name != r:
+		case name != r, strings.HasPrefix(r, "sha256:"): // that names a digest
 			return invalidField(at, text.ReferenceInvalid, r)
 		}
 	}

@@ -2,7 +2,6 @@ package vmspec
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/schedule"
@@ -119,7 +118,7 @@ func DefaultCopies(spec *logv1.VMSpec, standard uint32, volume func(string) *log
 func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM, volume func(string) *logv1.ClusterVolume) (*logv1.VMSpec, *logv1.Error) {
 	spec := WithoutOwnMounts(next)
 	spec.Copies = cmp.Or(spec.Copies, vm.Spec.Copies)
-	volumeOf := func(disk string) string { return fmt.Sprintf("%s.%s.%s", vm.Name, disk, vm.Uid) }
+	volumeOf := func(disk string) string { return vm.Name + "." + disk + "." + vm.Uid }
 	exists := func(disk string) bool { return volume(volumeOf(disk)) != nil }
 	disks := OwnDisks(spec)
 	if NixBuilt(spec) {

@@ -30,11 +30,14 @@ func SameGuest(a, b *logv1.VMSpec) bool {
 	return logv1.Equal(bare(a), bare(b))
 }
 
-// CheckDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
+// CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A
 // disk is created once, and can only grow. Mounted files can change, and a container image can change with its layer.
 func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
+	}
+	if was, is := old.GetImage(), next.GetImage(); was.GetProgram() != nil && !(logv1.Equal(was.Kernel, is.Kernel) && logv1.Equal(was.Initrd, is.Initrd)) {
+		return invalidField("spec.image.kernel", text.KernelChanged)
 	}
 	for _, d := range old.GetImage().GetDisks() {
 		i := slices.IndexFunc(next.GetImage().GetDisks(), func(n *logv1.Disk) bool { return n.Name == d.Name })

@@ -119,6 +119,9 @@ func (p *prediction) snapshotOp(op proto.Message) {
 		phase, host, runsOlder := vm.Status.Phase, p.Node(vm.Placement.GetNodeId()), vm.Status.SpecGeneration != vm.SpecGeneration
 		p.must(text.CannotSnapshot, !vm.Run || phase != logv1.Phase_PHASE_RUNNING && phase != logv1.Phase_PHASE_PAUSED ||
 			vm.Restore != nil || hasOpenMove(vm) || vm.Placement.GetLeaving() || len(vm.Spec.Devices) > 0 || vmspec.WhyNoSnapshot(vm.Spec) != "")
+		p.must(text.CannotSnapshot, runsOlder && !slices.ContainsFunc(p.History(op.Vm), func(g *logv1.Generation) bool {
+			return g.SpecGeneration == vm.Status.SpecGeneration && vmspec.WhyNoSnapshot(g.Spec) == ""
+		}))
 		p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))
 		p.must(text.NoRoomForSnapshot, !runsOlder && vmspec.SnapshotMiB(vm.Spec) > freeMiB(host))
 		p.may(text.NoRoomForSnapshot, runsOlder)

@@ -35,7 +35,7 @@ var layers = []string{
 	"sim",
 	"sim/drill",
 	"sim/check sim/fault",
-	"sim/services",
+	"sim/audit sim/services",
 	"sim/deployer sim/fit sim/history sim/intent sim/needless sim/refusals sim/rights sim/secrecy sim/updates sim/voters sim/watcher",
 	"sim/client sim/mirrors",
 	"sim/world",

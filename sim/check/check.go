@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/audit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/coverage"
 	"github.com/blixard/blixard/sim/newest"
@@ -48,9 +50,10 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"intent", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "prompt", "queries", "quiet",
-	"quorum", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread",
-	"starts", "states", "status", "templates", "texts", "undisturbed", "updates", "volumes", "votes", "watch", "witness",
+	"intent", "layers", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
+	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shims",
+	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
+	"updates", "volumes", "votes", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -72,6 +75,9 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		c.subscribe(e)
 	}
 	services.Subscribe(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
+	audit.Subscribe(audit.Site{World: w, Before: &e.before, Checks: e.checks, HasEffect: func(cmd *logv1.Command, resp *logv1.Response) bool {
+		return hasRequestedValues(cmd, resp) && tagsMismatch(cmd, resp) == ""
+	}})
 	onGap(e, func(s *cluster.State) { e.before = newest.RecordsOf(s) })
 	on(e, func(entry world.EntryApplied) {
 		for _, c := range entry.Changes {

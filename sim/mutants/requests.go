@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/audit"
 	"github.com/blixard/blixard/sim/intent"
 	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/refusals"
@@ -39,6 +40,10 @@ var requestBugs = []Mutant{
 		Harder: func(c *sim.Config) { only(c, "Reboot") },
 	},
 	{Name: "RebootPlacesNothing", What: "waiting VMs don't notice that a host is back", Caught: []string{needless.Prompt}, Harder: sim.Crashes},
+	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{audit.Follows}, Harder: sim.Migrations},
+	{Name: "NamePrefixIgnored", What: "a VM with only a name prefix is refused", Caught: []string{audit.Tried}},
+	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{audit.ShimRules}},
+	{Name: "ForwardAtEachTick", What: "a server forwards an open request at each tick", Caught: []string{audit.NodeRules}, Harder: sim.LossyNetwork},
 }
 
 // only makes one fault frequent, and disables the others.

@@ -179,6 +179,11 @@ type (
 		Machine *Machine
 		Path    string
 	}
+	// ShimStepping precedes the step of a shim.
+	ShimStepping struct {
+		Shim  *Shim
+		Input shim.Input
+	}
 	// TimerExpired has a shim, before the kernel kills it.
 	TimerExpired struct{ Shim *Shim }
 	// ExitRecorded has the directory to which a shim has written an exit.
@@ -302,6 +307,7 @@ func (HostObserved) isEvent()       {}
 func (BuildFailed) isEvent()        {}
 func (PageWritten) isEvent()        {}
 func (PageDeleting) isEvent()       {}
+func (ShimStepping) isEvent()       {}
 func (TimerExpired) isEvent()       {}
 func (ExitRecorded) isEvent()       {}
 func (RootsChanged) isEvent()       {}

@@ -210,6 +210,7 @@ func (s *Shim) stepMachine() {
 	in := s.Inbox[0]
 	s.Inbox = s.Inbox[1:]
 	s.Machine.w.trace.AddString(string(in.Kind))
+	Emit(s.Machine.w, ShimStepping{s, in})
 	for _, out := range s.Logic.Step(uint64(s.Machine.BootTime()), in) {
 		p := crashpoint.Shim[out.Kind]
 		if s.crashesAt(p.Before) {

@@ -1,0 +1,120 @@
+package audit
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A trial costs a small part of a replicated request, and has no consequences. So trials include the requests that
+// would ruin a run, such as the removal of any node at any time.
+
+// entriesPerTrial is the average distance between two trials.
+const entriesPerTrial = 4
+
+func subscribeTrials(w Site) {
+	r, seen := chance.Stream(w.Config.Seed, "trials"), uint64(0)
+	world.Observe(w.World, func(f world.StateFollowed) {
+		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
+			if seen = index; r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
+				w.Checks["trials"]++
+				try(w, f.State.Freeze(), drawOp(r, f.State))
+			}
+		}
+	})
+}
+
+// drawOp returns an operation on an existing resource.
+func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
+	toss := func() bool { return r.IntN(2) == 0 }
+	node := chance.Pick(r, slices.Collect(s.Nodes)...).Name
+	ops := []proto.Message{
+		&logv1.RemoveNodeOp{Name: node}, &logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(), Off: toss()},
+		&logv1.CordonOp{Name: node, Cordoned: toss()}, &logv1.DrainOp{Name: node, StopLocal: toss(), Parallel: r.Uint32N(3)},
+		&logv1.RestoreNodeOp{Name: node}, &logv1.ConfirmOffOp{Name: node},
+		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss()},
+	}
+	if vm := pick(r, func(f func(*logv1.VM) bool) { s.VMs("", f) }); vm != nil {
+		name, grace := vm.Name, chance.Pick(r, nil, new(uint32(500)))
+		ops = append(ops,
+			&logv1.PowerOp{Name: name, Run: true, Restart: toss(), AwaitClient: toss()}, &logv1.PowerOp{Name: name, StopGraceMs: grace},
+			&logv1.PauseOp{Name: name, Paused: toss()}, &logv1.DeleteVMOp{Name: name, Volumes: toss(), KeepDisks: toss(), StopGraceMs: grace},
+			&logv1.MigrateVMOp{Name: name, Offline: toss(), To: chance.Pick(r, "", node)}, &logv1.CancelMigrationOp{Name: name},
+			&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration}, &logv1.CreateSnapshotOp{Name: "trial", Vm: name},
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name})
+	}
+	if v := pick(r, s.Volumes); v != nil {
+		ops = append(ops, &logv1.DeleteVolumeOp{Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: v.Spec.SizeMib + r.Uint64N(3) - 1},
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: v.Name})
+	}
+	if p := pick(r, s.Snapshots); p != nil {
+		ops = append(ops, &logv1.DeleteSnapshotOp{Name: p.Name}, &logv1.RestoreSnapshotOp{Name: p.Name},
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: p.Name})
+	}
+	if a := pick(r, s.Artifacts); a != nil {
+		ops = append(ops, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_IMAGE, Name: a.Digest})
+	}
+	return chance.Pick(r, ops...)
+}
+
+// pick returns a random element of a sequence, or nil.
+func pick[T any](r *rand.Rand, all func(func(*T) bool)) *T {
+	if list := slices.Collect(all); len(list) > 0 {
+		return chance.Pick(r, list...)
+	}
+	return nil
+}
+
+// try applies an operation to a copy of the newest state.
+func try(w Site, fork *cluster.State, op proto.Message) {
+	last, cmd := fork.Meta(), client.NewOperation(op).Command
+	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", last.Applied, 0), []byte{1}
+	cmd.LoggedTime, cmd.WallTime = last.LoggedTime+1, w.Now
+	if cmd.GetTagOnly() != nil {
+		cmd.Tags = &logv1.TagChange{Labels: map[string]string{"trial": "yes"}}
+	}
+	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
+	e := &entry{before: *w.Before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
+	_, why := refusals.Check(e.before, cmd, resp.Error)
+	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm() != nil { // package refusals leaves out validation
+		why = fmt.Sprint("is valid, and is refused: ", resp.Error)
+	} else if resp.Error == nil {
+		if e.accepted = cmd; !w.HasEffect(cmd, resp) {
+			why = fmt.Sprint("has no effect: ", resp)
+		}
+	}
+	var changed []proto.Message
+	news, _ := fork.Since(last.Applied, false)
+	for _, vm := range news.VMs {
+		if stored := fork.VM(vm.Name); stored.Revision > last.Applied {
+			changed = append(changed, stored)
+		}
+	}
+	changed = slices.Concat(changed, messages(news.Nodes), messages(news.Volumes), messages(news.Snapshots), messages(news.Images))
+	fork.Events(last.Applied, func(v *logv1.Event) bool { e.events = append(e.events, v); return true })
+	if why == "" && resp.Error == nil && cmd.GetRemoveNode() != nil {
+		why = checkAll(fork)
+	}
+	if why == "" {
+		why = e.check(changed)
+	}
+	if why != "" {
+		w.FailRun(Tried, "after index %d: %s %v: %s", last.Applied, client.OpName(cmd), op, why)
+	}
+}
+
+func messages[M proto.Message](list []M) (all []proto.Message) {
+	for _, m := range list {
+		all = append(all, m)
+	}
+	return all
+}

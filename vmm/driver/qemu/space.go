@@ -24,7 +24,8 @@ const sparseFile = "sparse"
 func listSparseDisks(b driver.Boot) error {
 	var paths []string
 	for _, d := range b.Disks {
-		if isVolume := d.Path != storage.DiskPath(b.Dir.State, d.Name); !d.ReadOnly && (isVolume || b.Program && d.Name == bootspec.LayerDisk) {
+		isSparse := d.Path != storage.DiskPath(b.Dir.State, d.Name) || b.Program && d.Name == bootspec.LayerDisk
+		if isSparse && !d.ReadOnly && d.Server == "" { // a full disk moves a VM with copies, and a pause would prevent that
 			paths = append(paths, d.Path)
 		}
 	}

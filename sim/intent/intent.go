@@ -79,7 +79,8 @@ func (e entry) wrongField(old, now proto.Message) string {
 		is, _ := now.(*logv1.VMSnapshot)
 		const deleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 		isOrdered := was.State == deleting || e.cmd.GetDeleteSnapshot().GetName() == was.Name || e.isTemporary(was.Uid)
-		return nameIf("the deletion", (is == nil || is.State == deleting) && !isOrdered && !e.isLost(was.NodeId))
+		hasLeft := e.isLost(was.NodeId) || e.after.Nodes[was.NodeId].GetHost() == nil // a removed server keeps its record until Raft has dropped it
+		return nameIf("the deletion", (is == nil || is.State == deleting) && !isOrdered && !hasLeft)
 	case *logv1.ClusterVolume:
 		is, _ := now.(*logv1.ClusterVolume)
 		isFound := is.GetReplication().GetSearching() || was.Replication.GetSearching() || was.Replication == nil && e.after.Meta.Restored != 0

@@ -92,6 +92,9 @@ func CheckPrompt(w *world.World, s *cluster.State) bool {
 	if n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) == 0 && !isDraining {
 		return false
 	}
+	if cluster.DueRepairs(s, n.Meta.LoggedTime) != nil { // the leader proposes them within a second
+		return false
+	}
 	fork := s.Freeze()
 	fork.Apply(n.Index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: node}).Command)
 	fork.Events(n.Index, func(e *logv1.Event) bool {

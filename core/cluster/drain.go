@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/claims"
 	"github.com/blixard/blixard/core/describe"
@@ -127,22 +129,39 @@ func (tx *tx) retryDrains() {
 	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
-// advanceDrains takes the next step of every drain, if retryDrains has asked for that. Unplaced VMs
-// get capacity first, because they are down while the drained VMs still run.
-func (tx *tx) advanceDrains() {
-	if !tx.meta.DrainMore || tx.meta.PlaceMore || tx.meta.Unsettled { // an unsettled cluster can't start a VM that leaves
+// touchDrains calls retryDrains if a version of a changed record is on a host that is being emptied. The version may be nil.
+func touchDrains(tx *tx, record proto.Message) {
+	if tx.idx.DrainedNodes.Len() == 0 {
 		return
 	}
-	tx.meta.DrainMore = false
-	var r *room
-	for _, id := range tx.idx.DrainedNodes.Keys() {
-		if n := tx.Node(id); n.Host != nil {
-			if r == nil {
-				r = tx.newRoom()
-			}
-			tx.evacuateHost(n, r)
-			if n.Drain != nil {
-				tx.drainNode(tx.Node(id), r)
+	var hosts []uint64
+	switch r := record.(type) {
+	case *logv1.VM:
+		hosts = append(hosts, r.Placement.GetNodeId(), r.Migration.GetOther().GetNodeId())
+	case *logv1.ClusterVolume:
+		hosts = append(hosts, r.NodeId)
+		for _, c := range r.Copies {
+			hosts = append(hosts, c.NodeId)
+		}
+	case *logv1.VMSnapshot:
+		hosts = append(hosts, r.NodeId)
+	}
+	if slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
+		tx.retryDrains()
+	}
+}
+
+// advanceDrains takes the next steps of every drain, if retryDrains has asked for that. One step may enable another.
+// Unplaced VMs get capacity first, because they are down while the drained VMs still run.
+func (tx *tx) advanceDrains() {
+	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore && !tx.meta.Unsettled; i++ { // an unsettled cluster can't start a VM that leaves
+		tx.meta.DrainMore = false
+		r := tx.newRoom()
+		for _, id := range tx.idx.DrainedNodes.Keys() {
+			if n := tx.Node(id); n.Host != nil {
+				if tx.evacuateHost(n, r); n.Drain != nil {
+					tx.drainNode(tx.Node(id), r)
+				}
 			}
 		}
 	}

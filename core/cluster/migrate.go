@@ -500,7 +500,6 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 		tx.shrinkPlacement(vm, target)
 	}
 	tx.putAssignment(vm, target)
-	tx.retryDrains() // the new host may be draining
 	return vmResponse(vm)
 }
 

@@ -54,6 +54,8 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	}
 	touchCopies(tx, m)
 	old := getRecord[proto.Message](tx.State, key)
+	touchDrains(tx, old)
+	touchDrains(tx, m)
 	tx.holdersChanged = tx.holdersChanged || floating.Affects(old, m)
 	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
@@ -75,6 +77,7 @@ func (tx *tx) deleteRecord(key string) {
 	if !ok {
 		return
 	}
+	touchDrains(tx, old.msg)
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
 	tx.reindexRecord(key, old.msg, nil)

@@ -483,7 +483,7 @@ func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, index uint64) {
 func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
 	var names []string
 	for _, p := range s.snapshotsAt(n.Id) {
-		if p.State != logv1.SnapshotState_SNAPSHOT_STATE_FAILED || p.DiskMib > 0 {
+		if p.DiskMib > 0 || p.State != logv1.SnapshotState_SNAPSHOT_STATE_FAILED && p.State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 			names = append(names, p.Name)
 		}
 	}

@@ -647,6 +647,8 @@ func TestHostWithSnapshotFilesIsRemovedOnlyAsLost(t *testing.T) {
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good, bad")
 	s.confirmKeepList(s.ant)
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good")
+	s.accept(&logv1.DeleteSnapshotOp{Name: "bad"})
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good")
 	s.loseHost(s.ant)
 	s.wantEvent("SnapshotDeleted", "web", "ant-lost", text.SnapshotNote.With("good", text.HostRemoved.With()))
 	wantList(t, listOf(s.Snapshots))

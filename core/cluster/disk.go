@@ -330,6 +330,7 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		case disk.Missing != "", // may be the last copy
 			disk.NodeId == node && disk.Uid != uid && !superseded,               // the VM has returned: its new disk needs the place
 			here && disk.Made && records.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
+		case here && vm.Placement.GetNodeId() == node && vm.Placement.Leaving && !vm.Placement.UnlessRun: // no start will take the disk over
 		case needed:
 			return nil
 		case disk.Uid != uid, records.IsNewer(disk.WrittenBy, f.Incarnation):

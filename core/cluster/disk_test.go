@@ -736,6 +736,7 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 		{"bee", unmade, nil, nil},
 		{"ant", nil, nil, keep},
 		{"ant", nil, newer, nil},
+		{"ant", fields{"Placement.Leaving": true, "Placement.Incarnation.Index": now.Index + 1}, fields{"Incarnation": now}, keep},
 		{"ant", nil, fields{"Incarnation": now, "Arriving": true}, nil},
 		{"ant", fields{"Disks.0.Made": false}, nil, nil},
 		{"ant", replaced, nil, disk},

@@ -72,7 +72,7 @@ func Names() []string { return slices.Sorted(maps.Keys(drills)) }
 // Run waits until all delayed messages have arrived, and runs a drill.
 func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injector, checkers *check.Checkers) {
 	w := &env{World: of, clients: clients, faults: faults, checkers: checkers}
-	if wait := time.Duration(w.Net.LastArrival - w.Now); wait > roundTrips {
+	if wait := time.Duration(w.Net.LastArrival - w.Now); wait > 0 {
 		w.RunFor(wait)
 	}
 	w.expect("desired equals observed", w.checkers.LeaseRecoveryLimit(), "not all hosts have a lease", func() bool {

@@ -32,6 +32,7 @@ type checker struct {
 	count        func()
 	keepsRunning func(*world.Guest) bool
 	stops        map[*world.Guest]*stop
+	shutDownAt   map[uint64]uint64 // by node id: the last entry after which the host was shut down
 }
 
 // stop is the time from the entry that requires the end of a guest to its stop signal.
@@ -44,7 +45,7 @@ type stop struct {
 
 // Subscribe starts the checker. keepsRunning reports whether the newest state requires a guest to continue.
 func Subscribe(w *world.World, count func(), keepsRunning func(*world.Guest) bool) {
-	ck := &checker{w, count, keepsRunning, map[*world.Guest]*stop{}}
+	ck := &checker{w, count, keepsRunning, map[*world.Guest]*stop{}, map[uint64]uint64{}}
 	world.Observe(w, ck.onEntry)
 	world.Observe(w, func(e world.GuestStarted) {
 		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
@@ -63,6 +64,11 @@ func Others(n *newest.State, vm *logv1.VM) []*logv1.VM {
 }
 
 func (ck *checker) onEntry(world.EntryApplied) {
+	for id, n := range ck.Newest.Nodes { // any order: each node has its own key
+		if n.GetHost().GetShutdown().GetComplete() {
+			ck.shutDownAt[id] = ck.Newest.Index
+		}
+	}
 	for _, c := range ck.Newest.ChangedVMs {
 		vm := c.New
 		if vm == nil {
@@ -183,7 +189,7 @@ func (ck *checker) onAction(e world.ActionOrdered) {
 	for _, other := range ck.Machines {
 		node := ck.Newest.Nodes[other.ID]
 		if other.Table == nil || other.Generation != ck.Generation || !fit.Responds(node) || node.Lost ||
-			node.Host.HeardRevision >= s.index || node.Host.Shutdown != nil {
+			max(node.Host.HeardRevision, ck.shutDownAt[node.Id]) >= s.index || node.Host.Shutdown != nil {
 			continue
 		}
 		for _, i := range g.Nets {

@@ -107,8 +107,10 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 			e.Reorder()
 		}
 	}
-	bound := slices.DeleteFunc(slices.Clone(edits), func(e *Edit) bool { return e.Volume.NodeId == 0 }) // the others get a host with their VM
-	if len(bound) == 0 || slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching }) {
+	// A volume without a host gets one with its VM. A search that outlasts the reports waits for an operator, and holds up no other volume.
+	isSearched := func(e *Edit) bool { return e.Volume.Replication.Searching }
+	bound := slices.DeleteFunc(slices.Clone(edits), func(e *Edit) bool { return e.Volume.NodeId == 0 || isSearched(e) })
+	if len(bound) == 0 || slices.ContainsFunc(edits, isSearched) && !s.HasAllReports() {
 		return edits
 	}
 	s.promoteIdle(g, bound)

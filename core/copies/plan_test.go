@@ -125,3 +125,26 @@ func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
 		t.Errorf("got {%v}, want the writer to stay", v)
 	}
 }
+
+// Seed 1223063: one volume waited for `volume recover`, so the other one stayed lost beside its current mirror.
+func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
+	for hasAllReports, want := range map[bool]uint64{false: 1, true: 2} {
+		s := Site{HasAllReports: func() bool { return hasAllReports }, Node: func(id uint64) *logv1.Node {
+			return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		}}
+		lost := &logv1.ClusterVolume{
+			NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Made: true},
+			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
+		}
+		label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Index: 1}, Members: []*logv1.CopyID{{NodeId: 1}, {NodeId: 3}}}
+		searched := &logv1.ClusterVolume{
+			NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{},
+			Replication: &logv1.Replication{Searching: true, Found: []*logv1.FoundCopy{{Id: label.Members[0], Label: label}}},
+		}
+		g := Group{Volumes: []*logv1.ClusterVolume{lost, searched}, Candidates: func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
+		edits := s.Plan(g)
+		if got, other := edits[0].Volume.NodeId, edits[1].Volume; got != want || !other.Replication.Searching || len(other.Copies) > 0 {
+			t.Errorf("with HasAllReports %t, the writer is host %d, want %d; the searched volume is {%v}", hasAllReports, got, want, other)
+		}
+	}
+}

@@ -264,9 +264,11 @@ func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
 	other := clone(plain)
 	other.GetImage().Initrd = fileNamed("c")
 	s.refuseField(updateCmd("plain", other), codeInvalid, "spec.image.kernel", text.KernelChanged)
-	plain = clone(plain)
-	plain.GetImage().Disks = slices.DeleteFunc(plain.GetImage().Disks, func(d *logv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
-	s.refuseField(updateCmd("plain", plain), codeInvalid, "spec.image.disks", text.DiskChanged, bootspec.ModulesDisk)
+	bare := clone(plain)
+	bare.GetImage().Disks = slices.DeleteFunc(bare.GetImage().Disks, func(d *logv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
+	s.runVM("bare", bare)
+	s.refuseField(updateCmd("plain", bare), codeInvalid, "spec.image.kernel", text.KernelChanged)
+	s.refuseField(updateCmd("bare", plain), codeInvalid, "spec.image.kernel", text.KernelChanged)
 	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetImage().Kernel, fileNamed("b"))
 }
 

@@ -36,7 +36,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
 	}
-	if was, is := old.GetImage(), next.GetImage(); was.GetProgram() != nil && !(logv1.Equal(was.Kernel, is.Kernel) && logv1.Equal(was.Initrd, is.Initrd)) {
+	if was := old.GetImage(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetImage())) {
 		return invalidField("spec.image.kernel", text.KernelChanged)
 	}
 	for _, d := range old.GetImage().GetDisks() {
@@ -47,7 +47,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		was, p := old.GetImage().Program, next.GetImage().GetProgram()
-		canChange := followsSource(old, d) && p != nil && d.Name != bootspec.ModulesDisk && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
+		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
 		if !logv1.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}

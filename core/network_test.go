@@ -43,3 +43,15 @@ func TestHostsWithEqualCursorsShareAPushedPage(t *testing.T) {
 	}
 	r.expect([]any{pages[peerID] == pages[hostID], pages[hostID].From.Rows, pages[thirdID].From.Rows}, true, 100, 90)
 }
+
+func TestWithdrawalWaitsForAHostThatHasJustReturned(t *testing.T) {
+	r := newRig(t)
+	r.third.Host = logv1.Clone(r.host.Host)
+	r.third.Host.Suspect = true
+	vm := r.addVM("web", 150)
+	vm.Run, vm.Spec.Service, vm.EndpointRevision = false, "web", 150
+	sync := hostSync(func(m *logv1.Sync) { m.RoutedRevision, m.Withdrawing = 150, []string{vm.Uid} })
+	r.expect(r.lead().sync(sync).tick().answerTo(sync).Withdrawn, vm.Uid)
+	r.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: thirdID, Epoch: rigEpoch}}}).commit()
+	r.expectNone(r.answerTo(sync).Withdrawn)
+}

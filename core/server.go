@@ -402,6 +402,7 @@ func (s *server) takeChanges() []cluster.Change {
 		for i := range list {
 			if id, ok := list[i].Node(); ok {
 				s.leading.changedHosts[id] = struct{}{}
+				s.leading.noteRouted(s.state.Node(id)) // a host that returns counts before the next tick
 			}
 			if v, ok := list[i].Record.(*logv1.ClusterVolume); ok {
 				s.leading.changedHosts[v.NodeId] = struct{}{}

@@ -49,9 +49,9 @@ func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
 	}
 }
 
-// noteRouted lowers routedEverywhere to the revision of a node's router, if that node may send connections.
+// noteRouted lowers routedEverywhere to the revision of a node's router, if that node may send connections. n may be nil.
 func (l *leader) noteRouted(n *logv1.Node) {
-	if n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
+	if n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
 		l.routedEverywhere = min(l.routedEverywhere, l.viewOfHost(n.Id).routedRevision)
 	}
 }

@@ -20,8 +20,8 @@ import (
 type Site struct {
 	Hosts *hostindex.Index
 	Node  func(id uint64) *logv1.Node
-	// Host returns a new description of a host, with the ports and devices of need that are available to the VM uid.
-	Host func(id uint64, need schedule.Need, uid string) *schedule.Host
+	// Describe returns a new description of a host, with the ports and devices of need that are available to the VM uid.
+	Describe func(id uint64, need schedule.Need, uid string) *schedule.Host
 	// SharingPorts returns the nodes in the port space of a node, including that node.
 	SharingPorts func(id uint64) []uint64
 	// Excluded has the hosts that get no VM.
@@ -30,7 +30,7 @@ type Site struct {
 
 // Ledger has the claims of one plan.
 type Ledger struct {
-	site     Site
+	Site
 	claims   map[uint64]claim
 	replicas map[string][]schedule.Replica // by service
 }
@@ -46,12 +46,12 @@ type claim struct {
 
 // New returns a ledger without claims.
 func New(site Site) *Ledger {
-	return &Ledger{site: site, claims: map[uint64]claim{}, replicas: map[string][]schedule.Replica{}}
+	return &Ledger{Site: site, claims: map[uint64]claim{}, replicas: map[string][]schedule.Replica{}}
 }
 
 // Host returns a host as the VM uid would find it after the claims.
 func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host {
-	h := l.site.Host(id, need, uid)
+	h := l.Describe(id, need, uid)
 	if c, ok := l.claims[id]; ok {
 		h.Used, h.Instances = c.used, c.instances
 		for _, d := range c.devices {
@@ -63,7 +63,7 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 	if len(need.Ports) == 0 {
 		return h
 	}
-	for _, other := range l.site.SharingPorts(id) {
+	for _, other := range l.SharingPorts(id) {
 		for _, t := range l.claims[other].ports {
 			if slices.Contains(need.Ports, t.Port) {
 				h.Taken = append(h.Taken, t)
@@ -78,7 +78,7 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, func(yield func(*schedule.Host) bool) {
 		claimed := l.emptiestFirst(slices.Sorted(maps.Keys(l.claims)), need, vm.Uid)
-		for id := range l.site.Hosts.Fitting(&need) {
+		for id := range l.Hosts.Fitting(&need) {
 			if _, isClaimed := l.claims[id]; isClaimed {
 				continue
 			}
@@ -104,7 +104,7 @@ func (l *Ledger) ClaimAmong(ids []uint64, vm *logv1.VM, need schedule.Need, acce
 // emptiestFirst returns the schedulable hosts among ids, in the order of their keys.
 func (l *Ledger) emptiestFirst(ids []uint64, need schedule.Need, uid string) (hosts []*schedule.Host) {
 	for _, id := range ids {
-		if candidate.IsSchedulable(l.site.Node(id)) {
+		if candidate.IsSchedulable(l.Node(id)) {
 			hosts = append(hosts, l.Host(id, need, uid))
 		}
 	}
@@ -117,7 +117,7 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 	need.Assume(l.replicas[service])
 	id, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
 		for h := range hosts {
-			if !slices.Contains(l.site.Excluded, h.ID) && (accepts == nil || accepts(h.ID)) && !yield(h) {
+			if !slices.Contains(l.Excluded, h.ID) && (accepts == nil || accepts(h.ID)) && !yield(h) {
 				return
 			}
 		}

@@ -334,15 +334,14 @@ func (s *State) countLeaving(node uint64) (n int) {
 type room struct {
 	*claims.Ledger
 	s          *State
-	beside     []uint64
 	unmetNeeds []schedule.Need // needs that no host could satisfy
 }
 
 // newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
 // that are already leaving is claimed.
 func (s *State) newRoom(beside ...uint64) *room {
-	site := claims.Site{Hosts: &s.hosts, Node: s.Node, Host: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
-	r := &room{Ledger: claims.New(site), s: s, beside: beside}
+	site := claims.Site{Hosts: &s.hosts, Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
+	r := &room{Ledger: claims.New(site), s: s}
 	s.idx.LeavingVMs.Scan(func(_, name string) bool {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
 			r.claimHost(vm)
@@ -388,9 +387,9 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
 	}
-	r := s.newRoom(beside...)
+	r, stopped := s.newRoom(beside...), service.Stopped{}
 	for _, n := range nodes {
-		list = append(list, s.predictNodeDrain(r, n, stopLocal)...)
+		list = append(list, s.predictNodeDrain(r, stopped, n, stopLocal || n.GetDrain().GetStopLocal())...)
 	}
 	for _, m := range list {
 		m.Message = text.Sentence(m.Message)
@@ -400,17 +399,17 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 
 // predictNodeDrain returns the next step of each VM on a node, in the order of their priority. Each
 // predicted move uses up capacity in r, so that later VMs are not promised the same resources.
-func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
+func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
 		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
-		noRoom, awaits := "", ""
-		if (stopLocal || n.GetDrain().GetStopLocal()) && owndisk.WaitsForHost(vm) {
-			awaits = service.Relief{Await: service.ReliefFor(vm, otherReplicas(s, vm)).Await}.Clause()
+		noRoom, awaits, relief := "", "", service.ReliefFor(vm, stopped.Apply(otherReplicas(s, vm)))
+		if stopLocal && owndisk.WaitsForHost(vm) {
+			awaits = service.Relief{Await: relief.Await}.Clause()
 		}
-		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal || n.GetDrain().GetStopLocal())}
+		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if to := s.liveTarget(r, vm, nil); to != nil {
 				m.Node, m.Message = to.Name, text.WouldMoveLive.With(to.Name, lost)+awaits
@@ -420,7 +419,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool) (list [
 			if owndisk.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
 				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(vm, s.liveNeed(vm), whyUnfit))
-				if stopLocal || n.GetDrain().GetStopLocal() {
+				if stopLocal {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}
 			}
@@ -446,7 +445,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool) (list [
 				m.Message = text.PlanStopped.With(lost)
 				break
 			}
-			if to, relief := r.claimHost(vm), service.ReliefFor(vm, otherReplicas(s, vm)); to != nil {
+			if to := r.claimHost(vm); to != nil {
 				m.Node, m.Message = to.Name, text.WouldMove.With(to.Name, lost)+relief.Clause()
 			} else if m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost; !relief.Relieved {
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
@@ -460,6 +459,9 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool) (list [
 			if records.HasFinished(vm) {
 				m.Message = text.PlanEnded.With()
 			}
+		}
+		if leaves := m.Step == logv1.DrainStep_DRAIN_STEP_NEXT; relief.Await == "" && (leaves || m.Step == logv1.DrainStep_DRAIN_STEP_STOPPING) {
+			stopped[vm.Name] = leaves
 		}
 		list = append(list, m)
 	}
@@ -485,12 +487,12 @@ func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Node) string) string {
 	var why []string
 	r.s.Nodes(func(n *logv1.Node) bool {
-		if n.Host != nil && !n.Lost && !slices.Contains(r.beside, n.Id) {
+		if n.Host != nil && !n.Lost && !slices.Contains(r.Excluded, n.Id) {
 			why = append(why, n.Name+" "+strings.Join(candidate.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit), ", "))
 		}
 		return len(why) < 3
 	})
-	others := r.s.hosts.CountExcept(r.beside)
+	others := r.s.hosts.CountExcept(r.Excluded)
 	if others == 0 {
 		return text.NoOtherHost.With()
 	}

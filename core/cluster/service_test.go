@@ -156,3 +156,24 @@ func TestDrainAwaitsReportOfReturnedReplica(t *testing.T) {
 	vm := edited(s.VM("web"), fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "HostReturned"})
 	wantEqual(t, service.ReliefFor(vm, nil).Await, "web")
 }
+
+// Seed 1227199: the dry run counted a replica as healthy that the same drain stops first.
+func TestDryRunCountsReplicasThatItStops(t *testing.T) {
+	for _, how := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_WAIT, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE} {
+		s := newScene(t, "ant")
+		for _, vm := range []struct {
+			name string
+			spec *logv1.VMSpec
+		}{{"web-1", edited(replicaSpec("web"), fields{"OnHostLoss": how})}, {"web-2", replicaSpec("web")}} {
+			s.addVM(vm.name, vm.spec)
+			s.observe(vm.name, asServing)
+			s.accept(updateCmd(vm.name, edited(vm.spec, fields{"Priority": 1})))
+		}
+		s.addHost("bee")
+		want := text.AwaitsStandIn.With()
+		if how == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+			want = text.AwaitsReplica.With("web-1")
+		}
+		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence(text.WouldMove.With("bee", "")+"; "+want))
+	}
+}

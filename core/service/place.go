@@ -87,3 +87,17 @@ func (r Relief) Clause() string {
 	}
 	return ""
 }
+
+// Stopped has the replicas that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
+type Stopped map[string]bool
+
+// Apply replaces the stopped ones among replicas with records that have those orders, and returns the list.
+func (s Stopped) Apply(replicas []*logv1.VM) []*logv1.VM {
+	for i, r := range replicas {
+		if leaves, ok := s[r.Name]; ok {
+			replicas[i] = logv1.Clone(r)
+			replicas[i].Placement.Leaving, replicas[i].Placement.Held = leaves, !leaves
+		}
+	}
+	return replicas
+}

@@ -507,5 +507,82 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsBehind.With("data", "cat"))), true)
 
 	s.runHosts()
+	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesAwaitLongLease.With("cat", "bee"))), true)
+	s.reportRunning("db") // confirms the short lease
 	wantEqual(t, strings.Contains(s.explain(), "cat can take over"), true)
+}
+
+// changeSet reports one change of the set of one volume by the writer on ant. host is the mirror that it concerns.
+func (s copyFixture) changeSet(volume string, kind logv1.SetChangeKind, host uint64) {
+	v := s.Volume(volume)
+	o := replicationOrder(s.State, v, s.ant)
+	change := &logv1.SetChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: host, Copy: copies.On(v, host).Copy}}
+	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+		Revision: s.index, Sequence: s.Node(s.ant).Host.VolumeSequence + 1,
+		Changed: []*logv1.VolumeReport{{
+			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, Copy: v.Copy,
+			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.ant), Change: change},
+		}},
+	}})
+}
+
+const addCopy, dropCopy = logv1.SetChangeKind_SET_CHANGE_KIND_ADD, logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+
+func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
+	s := newCopyFixture(t)
+	root := s.VM("db").Volumes[1].Volume
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.reportCopies(s.cat, s.nextChange)
+	s.changeSet(root, addCopy, s.cat)
+	wantValues(t, copies.InSet(s.Volume(root)), s.ant, s.bee, s.cat)
+	wantFields(t, copies.On(s.Volume(root), s.bee), fields{"Mirror.Retiring": false})
+	s.runHosts()
+	s.wantSet(s.ant, s.cat)
+}
+
+func TestRecoveryKeepsACopyThatLeftTheSetLater(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s.changeSet("data", dropCopy, s.bee)
+	s.changeSet("data", dropCopy, s.cat)
+	s.fenceHost(s.ant, false)
+	s.fenceHost(s.ant, true)
+	s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
+	wantEqual(t, s.Volume("data").NodeId, s.bee)
+	wantEqual(t, copies.On(s.Volume("data"), s.cat).GetMirror().GetMade(), false)
+}
+
+func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
+	s := newCopyFixture(t)
+	root := s.VM("db").Volumes[1].Volume
+	s.changeSet(root, dropCopy, s.bee)
+	s.fenceHost(s.ant, false)
+	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover "+root+" --from bee"), true)
+	s.accept(&logv1.RecoverVolumeOp{Name: root, From: "bee"})
+	s.fenceHost(s.ant, true)
+	s.runHosts()
+	s.apply(&logv1.PlaceOp{})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+}
+
+func TestCurrentCopiesOnDifferentHostsAreCollected(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s.changeSet("data", dropCopy, s.bee)
+	s.changeSet(s.VM("db").Volumes[1].Volume, dropCopy, s.cat)
+	s.fenceHost(s.ant, false)
+	s.fenceHost(s.ant, true)
+	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesScattered.With("ant"))), true)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.runHosts()
+	s.accept(&logv1.PowerOp{Name: "db", Run: true})
+	wantEqual(t, s.wantAssigned("db").Run, true)
+	wantEqual(t, len(s.VM("db").CopyNodes), 2)
+}
+
+func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
+	s := newCopyFixture(t)
+	v, sc := s.Volume("data"), scene{s.fixture}
+	sc.editVM("db", fields{"Deallocated": true, "Run": false, "Placement.NodeId": s.cat})
+	wantEqual(t, isOpenByOther(s.State, v, &logv1.VM{Uid: "waiting"}), false)
+	sc.editVM("db", fields{"Placement.NodeId": s.ant})
+	wantEqual(t, isOpenByOther(s.State, v, &logv1.VM{Uid: "waiting"}), true)
 }

@@ -376,10 +376,10 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 }
 
 // isOpenByOther reports whether a VM other than vm, which may be nil, holds a volume on a host.
-// A VM that has lost its host takes a replicated volume from idle ones.
+// A VM that has lost its host takes a replicated volume from idle ones. Any unplaced VM does so from those that the volume has left.
 func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) bool {
-	takes := vm.GetHostLoss() != nil && vm.Placement == nil
 	for other := range s.VolumeUses(v.Uid) {
+		takes := vm != nil && vm.Placement == nil && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
 		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && copySite(s).IsIdle(other)) {
 			return true
 		}

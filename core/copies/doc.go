@@ -11,7 +11,7 @@
 //   - Only a copy in the set becomes the writer, and only while no instance can use the volume.
 //   - A copy that may have newer data than the writer loses its record. The host then keeps the file as a left-behind disk.
 //   - A snapshot replaces the writer's file only after all mirrors have left the set.
-//   - A copy is removed only when it is outside the set, and the set has enough others.
+//   - A copy is removed only when it is outside the set, and the set has enough others. The disks of a VM give up a host together.
 //
 // The package does no I/O, and modifies no record that it is given.
 package copies

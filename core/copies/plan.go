@@ -115,10 +115,25 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	}
 	s.promoteIdle(g, bound)
 	hosts := s.chooseHosts(g, bound)
+	needed := neededHosts(bound, hosts)
 	for _, e := range bound {
-		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target)
+		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target, needed)
 	}
 	return edits
+}
+
+// neededHosts returns the hosts that are in the set of each volume, unless enough of their successors are.
+// A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
+func neededHosts(edits []*Edit, successors []uint64) []uint64 {
+	common, wanted := InSet(edits[0].Volume), len(successors)
+	for _, e := range edits {
+		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSet(e.Volume), id) })
+		wanted = min(wanted, Wanted(e.Volume))
+	}
+	if slices.ContainsFunc(successors[:wanted], func(id uint64) bool { return !slices.Contains(common, id) }) {
+		return common
+	}
+	return nil
 }
 
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
@@ -273,8 +288,9 @@ func (s Site) freeMiB(n *logv1.Node) uint64 {
 	return uint64(max(free, 0))
 }
 
-// moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in the set.
-func (e *Edit) moveCopies(hosts []uint64, target uint64) {
+// moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in the set,
+// except those on the needed hosts.
+func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	v, s := e.Volume, e.site
 	inSet := InSet(v)
 	current := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSet, id) })
@@ -296,7 +312,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64) {
 		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v), !m.Made && !slices.Contains(hosts, c.NodeId):
 			e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
 			e.remove(c)
-		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(hosts, c.NodeId)):
+		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
 			m.Retiring = !m.Retiring
 			e.Reorder()
 		}

@@ -222,7 +222,12 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	case v.Replication.Searching:
 		e.endSearch(foundOn(v, from.Id))
 	default:
-		newer := append(InSet(v), v.NodeId)
+		newer := []uint64{v.NodeId}
+		for _, c := range v.Copies { // any complete copy may have left the set later than the chosen one
+			if m := c.Mirror; c.NodeId != from.Id && (m.GetInSync() || m.GetMade() && !m.Partial) {
+				newer = append(newer, c.NodeId)
+			}
+		}
 		e.Promote(from.Id)
 		for _, node := range newer {
 			e.forget(node)

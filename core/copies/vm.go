@@ -189,6 +189,7 @@ const (
 	Waits      Risk = "Waits" // by its on_host_loss
 	NoQuorum   Risk = "NoQuorum"
 	NoHostFits Risk = "NoHostFits"
+	LongLease  Risk = "LongLease" // its host has not confirmed the short one, or can't enforce it
 )
 
 // Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
@@ -202,6 +203,8 @@ func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1
 		return NoQuorum
 	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return fits(s.Node(id)) }):
 		return NoHostFits
+	case vm.Placement != nil && records.EnforcedLease(vm, s.Node(vm.Placement.NodeId)) != logv1.LeaseClass_LEASE_CLASS_SHORT:
+		return LongLease
 	}
 	return ""
 }
@@ -236,12 +239,30 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	if responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && slices.ContainsFunc(volumes, hasNoSession) {
 		return "; " + text.CopiesNeedRestart.With(vm.Name)
 	}
-	for _, c := range volumes[0].Copies {
-		if n := s.Node(c.NodeId); n != nil && s.WhyNotRecoverable(volumes[0], n) == nil {
-			return "; " + text.OrRecoverVolume.With(volumes[0].Name, n.Name)
+	for _, v := range volumes {
+		for _, c := range v.Copies {
+			if n := s.Node(c.NodeId); n != nil && s.WhyNotRecoverable(v, n) == nil {
+				if _, err := s.Recover(Group{Volumes: volumes}, n); err == nil {
+					return "; " + text.OrRecoverVolume.With(v.Name, n.Name)
+				}
+			}
 		}
 	}
+	if s.areScattered(vm, volumes) {
+		return "; " + text.CopiesScattered.With(vm.Placement.Node)
+	}
 	return "; " + text.CopiesNotCurrent.With() + s.describeRepair(volumes)
+}
+
+// areScattered reports whether each volume of a VM on a silent host has a current copy on a responding one, but no such host has all.
+func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
+	for _, v := range volumes {
+		hosts := slices.DeleteFunc(InSet(v), func(id uint64) bool { return !responds(s.Node(id)) })
+		if len(hosts) == 0 || slices.ContainsFunc(hosts, func(id uint64) bool { return s.HasCopiesOn(vm, id) }) {
+			return false
+		}
+	}
+	return !responds(s.Node(vm.Placement.NodeId))
 }
 
 // describeRepair returns how the first volume that has a usable writer and lacks a current copy gets one, or "".
@@ -279,6 +300,8 @@ func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
 		return text.CopiesLackQuorum.With(hosts, vm.Placement.Node)
 	case NoHostFits:
 		return text.CopiesLackMemory.With(hosts)
+	case LongLease:
+		return text.CopiesAwaitLongLease.With(hosts, vm.Placement.Node)
 	}
 	return text.CopiesKeepItSafe.With(hosts)
 }

@@ -43,15 +43,19 @@ var (
 	CopyPromoted = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
 	CopyRemoved  = define("CopyRemoved", "the copy of %[1]s on %[2]s is removed", "")
 
-	CopiesAwaitOperator = define("CopiesAwaitOperator", "%[1]s has all its data, and takes over only after 'blixard node confirm-off %[2]s'", "")
-	CopiesLackQuorum    = define("CopiesLackQuorum", "%[1]s has all its data, but could not take over, because the servers have no quorum without %[2]s", "")
-	CopiesTooFew        = define("CopiesTooFew", "%[1]s has %[2]s current copies, and should have %[3]s", "")
-	CopiesCatchUp       = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
-	CopiesKeepItSafe    = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
-	CopiesLackMemory    = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
-	CopiesNeedRestart   = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
-	CopiesNotCurrent    = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
-	CopyBack            = define("CopyBack",
+	CopiesAwaitOperator  = define("CopiesAwaitOperator", "%[1]s has all its data, and takes over only after 'blixard node confirm-off %[2]s'", "")
+	CopiesLackQuorum     = define("CopiesLackQuorum", "%[1]s has all its data, but could not take over, because the servers have no quorum without %[2]s", "")
+	CopiesAwaitLongLease = define("CopiesAwaitLongLease",
+		"%[1]s has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off %[2]s'", "")
+	CopiesScattered = define("CopiesScattered",
+		"each disk has a current copy, but no host has them all; 'blixard cluster remove %[1]s --lost' collects them on one host", "")
+	CopiesTooFew      = define("CopiesTooFew", "%[1]s has %[2]s current copies, and should have %[3]s", "")
+	CopiesCatchUp     = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
+	CopiesKeepItSafe  = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
+	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
+	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
+	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
+	CopyBack          = define("CopyBack",
 		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
 	CopyBackBlocked = define("CopyBackBlocked",
 		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --left'", "")
@@ -72,7 +76,7 @@ var (
 
 	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
 	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s",
-		"see 'blixard volume get %[1]s'")
+		"'blixard vm explain' shows if another disk of its VM needs a recovery")
 	RecoverNeedless = define("RecoverNeedless", "the writer of %[1]s is on %[3]s, so the copy on %[2]s is not needed", "see 'blixard volume get %[1]s'")
 	RecoverPartial  = define("RecoverPartial", "the copy of %[1]s on %[2]s is only partly caught up, so its file system may be damaged",
 		"bring the writer's host back, choose another copy, or restore a backup")

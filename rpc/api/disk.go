@@ -65,10 +65,7 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 		if err != nil {
 			return nil, nil, err
 		}
-		if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
-			return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
-		}
-		return nil, nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+v.Status.GetMessage(), "")
+		return locateVolume(view, v)
 	}
 	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
 		return nil, nil, err
@@ -80,8 +77,8 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 	vm := view.VM(name)
 	for _, m := range vm.GetSpec().GetVolumes() {
 		v := view.Volume(m.Volume) // until it is made, the disk is the VM's file
-		if host := view.Node(v.GetNodeId()); m.Own && m.Disk == disk && v.GetStatus().GetMade() && host != nil {
-			return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
+		if m.Own && m.Disk == disk && (v.GetStatus().GetMade() || v.GetReplication().GetSearching()) {
+			return locateVolume(view, v)
 		}
 	}
 	host := view.Node(vm.GetPlacement().GetNodeId())
@@ -91,6 +88,14 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 		return &hostv1.Disk{VmUid: vm.Uid, Name: disk}, host, nil
 	}
 	return nil, nil, apierr.NotFound(fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name), "'blixard vm get "+name+" -o yaml' shows its disks")
+}
+
+// locateVolume returns the writer's file of a volume, and its host. The writer in a restored record may have an outdated file.
+func locateVolume(view *cluster.State, v *logv1.ClusterVolume) (*hostv1.Disk, *logv1.Node, error) {
+	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() && !v.Replication.GetSearching() {
+		return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
+	}
+	return nil, nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
 }
 
 func (s diskService) WriteVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*blixardv1.Volume, error) {

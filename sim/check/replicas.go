@@ -24,7 +24,7 @@ import (
 //   - Only a copy in the set becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
 //   - A guest uses only the writer's copy, and a volume has one guest that writes.
 //   - A snapshot replaces a file only while no other copy is in the set.
-//   - A copy is retired only if the set has enough others, and no copy in the set is deleted.
+//   - A copy is retired only if the set has enough others, and no copy in the set is deleted. Its VM keeps a host that can take over.
 //   - VM.copy_nodes are the hosts that are in the sets of all data of the VM.
 //
 // copyMismatch has what must hold at rest.
@@ -218,6 +218,21 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 				w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
 					index, is.Name, is.Spec.Copies, staying, c.NodeId)
 			}
+			if !c.Removing {
+				checkKeepsTakeover(w, is, c.NodeId)
+			}
+		}
+	}
+}
+
+// checkKeepsTakeover checks that a retired copy is not on the only host that could take over the VM of a volume.
+func checkKeepsTakeover(w *env, v *logv1.ClusterVolume, retired uint64) {
+	n := &w.Newest
+	for _, vm := range world.SortedValues(n.VMs) {
+		wantsOne := func(h *logv1.VolumeHold) bool { return n.Volumes[h.Volume].GetSpec().GetCopies() < 2 }
+		if newest.Holds(vm, v) && vm.Placement.GetNodeId() == v.NodeId && !vm.Deallocated && !vm.Deleting &&
+			slices.Equal(vm.CopyNodes, []uint64{retired}) && !slices.ContainsFunc(vm.Volumes, wantsOne) {
+			w.FailRun(keepsCopies, "index %d: volume %s gives up its copy on node %d, and no other host has all disks of %s", n.Index, v.Name, retired, vm.Name)
 		}
 	}
 }

@@ -55,6 +55,7 @@ var copyBugs = []Mutant{
 	{Name: "OutdatedCopyPromoted", What: "a copy outside the set becomes the writer", Caught: []string{startsInSet}, Harder: sim.Copies},
 	{Name: "RestoreBesideMirror", What: "a snapshot replaces a file while a mirror is in the set", Caught: []string{restoresAlone}, Harder: sim.Copies},
 	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in the set", Caught: []string{keepsCopies}, Harder: sim.Copies},
+	{Name: "SmallDiskRetiresFirst", What: "a disk gives up the only host that has all disks of its VM", Caught: []string{keepsCopies}, Harder: sim.Copies},
 	{
 		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},
 		Story: recoverOldCopy, Config: twoHosts,

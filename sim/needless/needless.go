@@ -92,12 +92,16 @@ func CheckPrompt(w *world.World, s *cluster.State) bool {
 	if n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) == 0 && !isDraining {
 		return false
 	}
-	if cluster.DueRepairs(s, n.Meta.LoggedTime) != nil { // the leader proposes them within a second
-		return false
+	fork, index := s.Freeze(), n.Index
+	if op := cluster.DueRepairs(s, n.Meta.LoggedTime); op != nil { // the leader proposes them within a second
+		index++
+		fork.Apply(index, n.Meta.AppliedTerm, &logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+		if fork.Meta().PlaceMore || fork.Meta().DrainMore || cluster.DueRepairs(fork, n.Meta.LoggedTime) != nil {
+			return false
+		}
 	}
-	fork := s.Freeze()
-	fork.Apply(n.Index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: node}).Command)
-	fork.Events(n.Index, func(e *logv1.Event) bool {
+	fork.Apply(index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: node}).Command)
+	fork.Events(index, func(e *logv1.Event) bool {
 		w.FailRun(Prompt, "index %d: only a change of a label leads to %s of %s on %s: %s", n.Index, e.Type, e.Vm, e.Node, text.Sentence(e.Message))
 		return false
 	})

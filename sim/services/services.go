@@ -90,7 +90,8 @@ func (ck *checker) onEntry(world.EntryApplied) {
 			}
 		}
 		ck.noteStops(vm.Uid)
-		if p := vm.Placement; p.GetLeaving() && !c.Old.GetPlacement().GetLeaving() && !p.Evacuated && !p.UnlessRun &&
+		wasStopping := c.Old.GetPlacement().GetLeaving() || c.Old.GetPlacement().GetHeld() // --stop-local waits for no stand-in
+		if p := vm.Placement; p.GetLeaving() && !wasStopping && !p.Evacuated && !p.UnlessRun &&
 			vm.Migration.GetState() != logv1.MigrationState_MIGRATION_STATE_LEAVING {
 			ck.checkDrained(vm)
 		}
@@ -134,9 +135,10 @@ func isHealthy(n *newest.State, vm *logv1.VM) bool {
 	return vm.Run && vm.Placement != nil && vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(n.Nodes[vm.Placement.NodeId])
 }
 
-// IsLast reports whether a VM is the only healthy replica that is not leaving its host.
+// IsLast reports whether a VM is the only healthy replica that no drain has ordered to stop.
 func IsLast(n *newest.State, vm *logv1.VM) bool {
-	return isHealthy(n, vm) && !slices.ContainsFunc(Others(n, vm), func(o *logv1.VM) bool { return isHealthy(n, o) && !o.Placement.Leaving })
+	stays := func(o *logv1.VM) bool { return isHealthy(n, o) && !o.Placement.Leaving && !o.Placement.Held }
+	return isHealthy(n, vm) && !slices.ContainsFunc(Others(n, vm), stays)
 }
 
 // HasStandIn reports whether a drain has created a VM in place of another.
@@ -188,7 +190,8 @@ func (ck *checker) onAction(e world.ActionOrdered) {
 	}
 	for _, other := range ck.Machines {
 		node := ck.Newest.Nodes[other.ID]
-		if other.Table == nil || other.Generation != ck.Generation || !fit.Responds(node) || node.Lost ||
+		isNode := ck.ByID(other.ID) == other // and not a machine whose clone has taken over the node
+		if other.Table == nil || other.Generation != ck.Generation || !isNode || !fit.Responds(node) || node.Lost ||
 			max(node.Host.HeardRevision, ck.shutDownAt[node.Id]) >= s.index || node.Host.Shutdown != nil {
 			continue
 		}

@@ -44,12 +44,24 @@ func (s *server) handleSync(m *logv1.Sync) {
 			l.detectClone(v, n, m.BootId)
 			l.suspectIfRebooted(v, n)
 		}
-		l.recordSync(v, n, m)
+		if isLate := v.noteNonce(m.Nonce); !isLate || !n.Host.Off { // a late Sync does not show that the machine is on
+			l.recordSync(v, n, m)
+		}
 	}
 	if m.News {
 		return
 	}
 	s.rounds.waiting.grants = append(s.rounds.waiting.grants, m)
+}
+
+// noteNonce reports whether a Sync is a duplicate, or was sent before one that has arrived already.
+// A daemon counts its nonces up from a random number.
+func (v *hostView) noteNonce(nonce uint64) (isLate bool) {
+	const maxOvertaken = 1 << 16
+	if isLate = v.newestNonce-nonce < maxOvertaken; !isLate {
+		v.newestNonce = nonce
+	}
+	return isLate
 }
 
 // detectClone handles a Sync from a boot that does not own the host's epoch, which is normal for a

@@ -323,3 +323,13 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 	r.node.State().Node(hostID).Host.EpochState = fenced
 	r.expectNone(pushes(deleteVM("web")))
 }
+
+// Seed 1230366 of the profile copies: the VM without a lease then stayed on the lost host.
+func TestLateSyncDoesNotCancelAConfirmation(t *testing.T) {
+	r := newRig(t).with(isLost, isSuspect, isOff).lead()
+	r.node.server.leading.viewOfHost(hostID).newestNonce = 56
+	proposalsAfter := func(nonce uint64) int {
+		return len(r.wait(hostProposalRetry).sync(hostSync(func(m *logv1.Sync) { m.Nonce = nonce })).proposals())
+	}
+	r.expect([]int{proposalsAfter(55), proposalsAfter(56), proposalsAfter(57)}, 0, 0, 1)
+}

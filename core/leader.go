@@ -29,6 +29,7 @@ type leader struct {
 	settleCheckedAt     int64            // last check whether the wait after a restore is over
 	levelProposedAt     map[uint64]int64 // by node id
 	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
+	dueMigrations       []string         // names of the VMs for the next advanceMigrations
 	pushedTable         uint64           // Meta.network_revision at the last push of the table
 	nextTablePushAt     int64
 	routedEverywhere    uint64 // the revision of the table that all routers had at the last tick
@@ -44,7 +45,8 @@ type hostView struct {
 	lastSyncAt         int64 // last Sync, ignoring other boots while the epoch is active
 	ownerSyncAt        int64 // last Sync of the boot that owns the epoch, or that runs its VMs
 	anySyncAt          int64 // last Sync of any boot
-	hasAliveVMs        bool  // the host has reported aliveVMs since the restore
+	newestNonce        uint64
+	hasAliveVMs        bool // the host has reported aliveVMs since the restore
 	aliveVMs           []*logv1.AliveVM
 	grantedAt          int64
 	fencingEpoch       uint64 // epoch for which a fence was proposed in this term
@@ -78,6 +80,7 @@ func newLeader(s *server, term uint64) *leader {
 		hosts: map[uint64]*hostView{}, changedHosts: map[uint64]struct{}{}, levelProposedAt: map[uint64]int64{}, migrationProposedAt: map[uint64]int64{},
 	}
 	l.assumeCurrentTables()
+	l.revisitMigrations()
 	return l
 }
 
@@ -154,6 +157,7 @@ func (l *leader) tick() {
 	if settings == nil {
 		return
 	}
+	l.revisitMigrations()
 	l.routedEverywhere = l.state.Revision()
 	l.state.Nodes(func(n *logv1.Node) bool {
 		if n.Host != nil {

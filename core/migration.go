@@ -4,28 +4,35 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// advanceMigrations proposes the switch of live migrations that are handed over and loaded, and
-// cancels expired ones. The result is true if anything was proposed. Step calls it every time,
-// because the guest is paused until the switch.
+// advanceMigrations proposes the switch of live migrations that are handed over and loaded, and cancels expired ones.
+// The result is true if anything was proposed. Step calls it every time, because the guest is paused until the switch.
+// It looks only at the VMs that have changed, and after a tick at all that migrate.
 func (l *leader) advanceMigrations() (proposed bool) {
-	active := 0
-	l.state.Migrating(func(vm *logv1.VM) bool {
-		active++
-		m := vm.Migration
-		if last, asked := l.migrationProposedAt[m.Id]; asked && l.now.Boot-last < hostProposalRetry {
-			return true
+	names := l.dueMigrations
+	l.dueMigrations = nil
+	for _, name := range names {
+		vm := l.state.VM(name)
+		m := vm.GetMigration()
+		if last, asked := l.migrationProposedAt[m.GetId()]; m.GetOther() == nil || asked && l.now.Boot-last < hostProposalRetry {
+			continue
 		}
 		if cmd := l.nextMigrationCommand(vm); cmd != nil {
 			l.migrationProposedAt[m.Id] = l.now.Boot
 			l.propose(cmd)
 			proposed = true
 		}
-		return true
-	})
-	if active == 0 && len(l.migrationProposedAt) > 0 {
-		clear(l.migrationProposedAt)
 	}
 	return proposed
+}
+
+// revisitMigrations makes advanceMigrations look at each live migration.
+func (l *leader) revisitMigrations() {
+	for vm := range l.state.Migrating {
+		l.dueMigrations = append(l.dueMigrations, vm.Name)
+	}
+	if len(l.dueMigrations) == 0 {
+		clear(l.migrationProposedAt)
+	}
 }
 
 // nextMigrationCommand returns the command that the VM's migration needs now, or nil.

@@ -23,17 +23,16 @@ func TestLeaderSwitchesOrCancelsMigration(t *testing.T) {
 		"loaded":         {logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, true, false, switchOp},
 		"switched":       {logv1.MigrationState_MIGRATION_STATE_SWITCHED, true, false, nil},
 	}, func(r *rig, c migration) {
-		r.peer.Host = &logv1.HostState{Suspect: c.suspect}
+		r.with(isNew).peer.Host = &logv1.HostState{Suspect: c.suspect}
 		r.addVM("web", 150).Migration = &logv1.Migration{
 			Id: 170, State: c.state, Loaded: c.loaded, Deadline: diskTime + timeout, Other: &logv1.Placement{NodeId: peerID, Epoch: 21},
 		}
-		anyStep := func() any { return r.step(nil).proposals() }
 		if r.open().campaign(); c.want == switchOp {
 			r.expect(r.proposals(), c.want)
 		} else {
-			r.expectAfter(timeout, anyStep, c.want)
+			r.expectAfter(timeout, r.tickProposals, c.want)
 		}
-		r.expectAfter(hostProposalRetry, anyStep, c.want)
+		r.expectAfter(hostProposalRetry, r.tickProposals, c.want)
 	})
 }
 

@@ -404,6 +404,9 @@ func (s *server) takeChanges() []cluster.Change {
 				s.leading.changedHosts[id] = struct{}{}
 				s.leading.noteRouted(s.state.Node(id)) // a host that returns counts before the next tick
 			}
+			if vm, ok := list[i].Record.(*logv1.VM); ok && vm.Migration.GetOther() != nil {
+				s.leading.dueMigrations = append(s.leading.dueMigrations, vm.Name)
+			}
 			if v, ok := list[i].Record.(*logv1.ClusterVolume); ok {
 				s.leading.changedHosts[v.NodeId] = struct{}{}
 				for _, c := range v.Copies {

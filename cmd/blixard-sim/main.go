@@ -20,8 +20,10 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"runtime"
 	"runtime/debug"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/sim"
@@ -30,9 +32,18 @@ import (
 
 func main() {
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(400) // a World is small, and makes much garbage
+		debug.SetGCPercent(800) // a World is small, and makes much garbage
 	}
+	useHugePages()
 	os.Exit(dispatchCommand(os.Args[1:]))
+}
+
+// useHugePages asks Linux for huge pages for the part of the heap that the next allocations reuse.
+// Many distributions give them only on request, and a World follows pointers all over its heap.
+func useHugePages() {
+	heap := make([]byte, 256<<20)
+	_ = syscall.Madvise(heap, syscall.MADV_HUGEPAGE) // a failure only costs speed
+	runtime.GC()
 }
 
 func dispatchCommand(args []string) int {

@@ -3,6 +3,7 @@
 package candidate
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/command"
@@ -112,6 +113,40 @@ func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 		return text.KVMDiffers.With(from.Name)
 	}
 	return ""
+}
+
+// LiveClasses returns names for the properties of a host that WhyIncompatible compares.
+func LiveClasses(n *logv1.Node) []string {
+	kvm := n.Host.Facts.GetKvm()
+	classes := []string{networkClass(n), kvmClass(kvm.GetUsable()), kvmClass(kvm == nil || kvm.Usable)}
+	for _, h := range n.Host.Facts.GetHypervisors() {
+		classes = append(classes, hypervisorClass(h))
+	}
+	return classes
+}
+
+// NeededLiveClasses returns the LiveClasses that each target of a VM's live migration has.
+func NeededLiveClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
+	if slices.ContainsFunc(vm.Attachments, ipam.IsRouted) {
+		classes = append(classes, networkClass(from))
+	}
+	h, ownHypervisor := records.HypervisorFact(from, vm.Placement.Hypervisor), vmspec.NixBuilt(vm.Spec)
+	if h != nil && !ownHypervisor {
+		classes = append(classes, hypervisorClass(h))
+	}
+	if kvm := from.Host.Facts.GetKvm(); kvm != nil && (h != nil || ownHypervisor) {
+		classes = append(classes, kvmClass(kvm.Usable))
+	}
+	return classes
+}
+
+func networkClass(n *logv1.Node) string {
+	return fmt.Sprint("network ", int32(n.Host.Network.GetMode()))
+}
+func kvmClass(usable bool) string { return fmt.Sprint("kvm ", usable) }
+
+func hypervisorClass(h *logv1.HypervisorFact) string {
+	return fmt.Sprintf("hypervisor %d %t %s", h.Hypervisor, h.Kvm, h.Version)
 }
 
 // WhyPortsConflict returns a reason if the VM forwards ports and both nodes share a port space, or

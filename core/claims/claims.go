@@ -77,9 +77,12 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 // accepts limits the hosts, and may be nil.
 func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, func(yield func(*schedule.Host) bool) {
-		claimed := l.emptiestFirst(slices.Sorted(maps.Keys(l.claims)), need, vm.Uid)
+		own := vm.Placement.GetNodeId() // the index counts the VM's own ports and devices as taken
+		ids := slices.AppendSeq([]uint64{own}, maps.Keys(l.claims))
+		slices.Sort(ids)
+		claimed := l.emptiestFirst(slices.Compact(ids), need, vm.Uid)
 		for id := range l.Hosts.Fitting(&need) {
-			if _, isClaimed := l.claims[id]; isClaimed {
+			if _, isClaimed := l.claims[id]; isClaimed || id == own {
 				continue
 			}
 			h := l.Host(id, need, vm.Uid)

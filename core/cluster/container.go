@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/layers"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -157,7 +158,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 		return artifactResponse(tx.removeImageName(image, name))
 	}
 	if image.References > 0 {
-		if users := tx.ImageUsers(5)[image.Digest]; len(users) > 0 {
+		if users := usage.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
@@ -173,24 +174,8 @@ func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
 }
 
-// ImageUsers returns, for the digest of each artifact, the names of the first VMs whose present or
-// earlier specs need it.
-func (s *State) ImageUsers(most int) map[string][]string {
-	users := map[string][]string{}
-	s.VMs("", func(vm *logv1.VM) bool {
-		needed := records.InputArtifacts(vm.Spec, vm.Pins)
-		for _, g := range s.History(vm.Name) {
-			needed = append(needed, records.InputArtifacts(g.Spec, g.Pins)...)
-		}
-		for _, a := range needed {
-			if names := users[a.Digest]; len(names) < most && !slices.Contains(names, vm.Name) {
-				users[a.Digest] = append(names, vm.Name)
-			}
-		}
-		return true
-	})
-	return users
-}
+// Usage returns the index of the VMs by what they use. The caller must not update it.
+func (s *State) Usage() *usage.Index { return &s.usage }
 
 // setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
 // the newest to the oldest.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -331,7 +332,7 @@ func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
 	s.accept(updateCmd("b", snapshotSpec()))
 	name := "sha256:" + aKernel.Digest
 	s.refuse(&logv1.DeleteImageOp{Name: name}, codePrecondition, text.ImageInUse, name, "a, b, c, d, e")
-	wantValues(t, s.ImageUsers(2)[aKernel.Digest], "a", "b")
+	wantValues(t, usage.First(s.Usage().OfArtifact(aKernel.Digest), 2), "a", "b")
 }
 
 func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {

@@ -42,13 +42,13 @@ func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 		g.Target = vm.Migration.Other.NodeId
 	}
 	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
-	g.Candidates = func(mib uint64) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib) }
+	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib, avoided) }
 	return g, vm
 }
 
 // hostsForCopy yields the hosts with mib of free disk space that could run a VM, which may be nil. Those that
 // could run it now come first.
-func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
+func hostsForCopy(s *State, vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
 		var need schedule.Need
 		if len(vm.GetSpec().GetShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
@@ -56,7 +56,7 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
 		} else if vm != nil {
 			need = s.specNeed(vm.Spec)
 		}
-		need.DiskMiB = mib
+		need.DiskMiB, need.AvoidedZones = mib, avoidedZones
 		for _, isNow := range []bool{true, false} {
 			search := need
 			if !isNow {
@@ -69,7 +69,7 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
 				fits := !slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
 					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full
 				})
-				if fits && !yield(s.Node(h.ID)) {
+				if fits && !slices.Contains(avoidedZones, h.Labels[schedule.ZoneLabel]) && !yield(s.Node(h.ID)) {
 					return
 				}
 			}

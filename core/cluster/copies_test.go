@@ -439,7 +439,7 @@ func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 	s := newCopyFixture(t)
 	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
 	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
-	wantEqual(t, len(slices.Collect(hostsForCopy(s.State, vm, 1))) > 0, true)
+	wantEqual(t, len(slices.Collect(hostsForCopy(s.State, vm, 1, nil))) > 0, true)
 }
 
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {

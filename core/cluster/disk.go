@@ -165,13 +165,12 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 
 // strandedOn returns the unplaced VMs that wait for a node because it has their disks.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
-	s.VMs("", func(vm *logv1.VM) bool {
-		if vm.Placement == nil && owndisk.WaitsForHost(vm) &&
+	for name := range s.usage.Unplaced(node) {
+		if vm := s.VM(name); owndisk.WaitsForHost(vm) &&
 			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && owndisk.TiedToHost(d) }) {
 			list = append(list, vm)
 		}
-		return true
-	})
+	}
 	return list
 }
 

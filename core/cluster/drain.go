@@ -48,6 +48,11 @@ func isBeingEmptied(n *logv1.Node) bool {
 	return n.GetDrain() != nil || n.GetHost().GetShutdown() != nil
 }
 
+// mayNeedDrainStep is like isBeingEmptied, but false once the host is empty. Parked hosts then cost no time.
+func mayNeedDrainStep(n *logv1.Node) bool {
+	return isBeingEmptied(n) && (n.Host.GetInstances() > 0 || n.Host.GetAllocated().GetDiskMib() > 0 || n.Drain != nil && !n.Drain.Done)
+}
+
 // MayDrain returns the error that op would be refused with, or nil.
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	switch n := s.NodeByName(op.Name); {

@@ -27,6 +27,12 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		s.reindexPorts(o, n)
 		s.reindexHolds(o, n)
 		s.reindexDevices(o, n)
+		s.hosts.UpdateVM(o, n)
+		s.usage.UpdateVM(o, n)
+	case *logv1.History:
+		o, _ := old.(*logv1.History)
+		n, _ := now.(*logv1.History)
+		s.usage.UpdateHistory(o, n)
 	case *logv1.Node:
 		o, _ := old.(*logv1.Node)
 		n, _ := now.(*logv1.Node)
@@ -218,7 +224,7 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 		(o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()) {
 		s.serversVersion++
 	}
-	switch was, is := isBeingEmptied(o), isBeingEmptied(n); {
+	switch was, is := mayNeedDrainStep(o), mayNeedDrainStep(n); {
 	case was && !is:
 		s.idx.DrainedNodes.Delete(o.Id)
 	case is && !was:

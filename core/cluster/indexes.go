@@ -25,7 +25,7 @@ type indexes struct {
 	NodeByName       sortedIndex[string, uint64]      // node name -> id
 	OwnerByPublicKey sortedIndex[string, string]      // public key -> record key of its node or user
 	Servers          sortedIndex[uint64, struct{}]    // node
-	DrainedNodes     sortedIndex[uint64, struct{}]    // node that is drained or shuts down
+	DrainedNodes     sortedIndex[uint64, struct{}]    // node for which mayNeedDrainStep is true
 
 	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key
 	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key

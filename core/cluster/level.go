@@ -35,7 +35,7 @@ func (tx *tx) raiseLevel() {
 		if n.Level < least && !isRemnant(n) {
 			least = n.Level
 		}
-		return true
+		return least > tx.meta.Settings.GetLevel()
 	})
 	if least == ^uint32(0) || least <= tx.meta.Settings.GetLevel() {
 		return

@@ -232,6 +232,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 			return s.Node(id)
 		}
 	}
+	need.LiveClasses = candidate.NeededLiveClasses(vm, from)
 	return r.claimTarget(vm, need, to, fits)
 }
 

@@ -9,7 +9,6 @@ import (
 
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -106,7 +105,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	}}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		err := service.CheckJoin(otherReplicas(s, vm), rules.Lowest, permit.ReachesHost)
+		err := service.CheckJoin(otherReplicas(s, vm), rules.Lowest, vmspec.ReachesHost)
 		if err != nil && s.VM(vm.Name).GetSpec().GetService() != vm.Spec.Service {
 			return &logv1.Response{Error: err}
 		}

@@ -26,7 +26,8 @@ func Secrets(s *State) (list []*logv1.Secret) {
 
 // SecretSite returns the queries about the use of secrets.
 func SecretSite(s *State) secrets.Site {
-	return secrets.Site{Secret: func(name string) *logv1.Secret { return Secret(s, name) }, VMs: s.VMs, History: s.History, Fallback: s.fallbackGeneration}
+	secret := func(name string) *logv1.Secret { return Secret(s, name) }
+	return secrets.Site{Secret: secret, VM: s.VM, Mounting: s.usage.OfSecret, History: s.History, Fallback: s.fallbackGeneration}
 }
 
 // MayReadSecret reports whether a node may get the value of a secret for a VM.

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/sorted"
+	"github.com/blixard/blixard/core/usage"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -30,6 +31,7 @@ type State struct {
 	idx            indexes
 	addresses      ipam.Index
 	hosts          hostindex.Index
+	usage          usage.Index
 	hostCount      int
 	networkModes   [logv1.NetworkMode_NETWORK_MODE_ROOT + 1]int // how many nodes have reported each
 	eventBytes     int
@@ -109,7 +111,7 @@ func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
-	c.addresses, c.hosts = s.addresses.Copy(), s.hosts.Copy()
+	c.addresses, c.hosts, c.usage = s.addresses.Copy(), s.hosts.Copy(), s.usage.Copy()
 	c.dirty, c.trackChanges = nil, false
 	return &c
 }

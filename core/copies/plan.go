@@ -44,8 +44,8 @@ type Group struct {
 	IsAnchored bool
 	// IsRestoring is the result of the function with that name.
 	IsRestoring bool
-	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first.
-	Candidates func(mib uint64) iter.Seq[*logv1.Node]
+	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first. None is in an avoided zone.
+	Candidates func(mib uint64, avoidedZones []string) iter.Seq[*logv1.Node]
 }
 
 // mayOpen reports whether an instance may use a volume of the group. An anchored VM can't use a volume whose writer is
@@ -254,25 +254,28 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 }
 
 // chooseNewHost returns the emptiest candidate in a zone that none of hosts is in, or else the emptiest one, or 0.
-func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) (best uint64) {
+func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
 	var mib uint64
 	for _, e := range edits {
 		if Wanted(e.Volume) > len(hosts) {
 			mib += reserve.VolumeMiB(e.Volume)
 		}
 	}
-	for n := range g.Candidates(mib) {
-		if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) ||
-			slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
-			continue
+	var zones []string
+	for _, id := range hosts {
+		if zone := s.Labels(s.Node(id))[schedule.ZoneLabel]; zone != "" {
+			zones = append(zones, zone)
 		}
-		zone := s.Labels(n)[schedule.ZoneLabel]
-		if zone == "" || !slices.ContainsFunc(hosts, func(id uint64) bool { return s.Labels(s.Node(id))[schedule.ZoneLabel] == zone }) {
-			return n.Id
-		}
-		best = cmp.Or(best, n.Id)
 	}
-	return best
+	for _, avoided := range [][]string{zones, nil} {
+		for n := range g.Candidates(mib, avoided) {
+			if !slices.Contains(hosts, n.Id) && !slices.Contains(existing, n.Id) &&
+				!slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
+				return n.Id
+			}
+		}
+	}
+	return 0
 }
 
 // hasOtherFile reports whether a host has a file of a volume that can't become a mirror now.

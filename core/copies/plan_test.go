@@ -8,6 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+func noLabels(*logv1.Node) map[string]string { return nil }
+
 // Seed 300331: the drain of host 2 never ended, and the volume stayed lost.
 func TestLastCurrentCopyIsPromotedOnDrainedHost(t *testing.T) {
 	s := Site{Generation: 1, Index: 100, Node: func(id uint64) *logv1.Node {
@@ -16,13 +18,13 @@ func TestLastCurrentCopyIsPromotedOnDrainedHost(t *testing.T) {
 			n.Drain = &logv1.Drain{}
 		}
 		return n
-	}}
+	}, Labels: noLabels}
 	for phase, want := range map[logv1.VolumePhase]uint64{logv1.VolumePhase_VOLUME_PHASE_READY: 1, logv1.VolumePhase_VOLUME_PHASE_LOST: 2} {
 		v := &logv1.ClusterVolume{
 			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Phase: phase, Made: true},
 			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
 		}
-		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
+		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 		if got := s.Plan(g)[0].Volume.NodeId; got != want {
 			t.Errorf("the file on host 1 is %s, and the writer is host %d, want %d", phase, got, want)
 		}
@@ -42,8 +44,10 @@ func TestGroupAvoidsHostWithLeftBehindFile(t *testing.T) {
 		return &logv1.ClusterVolume{Uid: uid, NodeId: node, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	for _, e := range s.Plan(Group{
-		Volumes:    []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}), volume("b", 2)},
-		Candidates: func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(1), s.Node(3)}) },
+		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}), volume("b", 2)},
+		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] {
+			return slices.Values([]*logv1.Node{s.Node(1), s.Node(3)})
+		},
 	}) {
 		if e.Volume.NodeId != 2 || On(e.Volume, 3) == nil {
 			t.Errorf("the volume must be on the hosts 2 and 3: %v", e.Volume)
@@ -129,7 +133,7 @@ func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
 // Seed 1223063: one volume waited for `volume recover`, so the other one stayed lost beside its current mirror.
 func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
 	for hasAllReports, want := range map[bool]uint64{false: 1, true: 2} {
-		s := Site{HasAllReports: func() bool { return hasAllReports }, Node: func(id uint64) *logv1.Node {
+		s := Site{Labels: noLabels, HasAllReports: func() bool { return hasAllReports }, Node: func(id uint64) *logv1.Node {
 			return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 		}}
 		lost := &logv1.ClusterVolume{
@@ -141,7 +145,7 @@ func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
 			NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{},
 			Replication: &logv1.Replication{Searching: true, Found: []*logv1.FoundCopy{{Id: label.Members[0], Label: label}}},
 		}
-		g := Group{Volumes: []*logv1.ClusterVolume{lost, searched}, Candidates: func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
+		g := Group{Volumes: []*logv1.ClusterVolume{lost, searched}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 		edits := s.Plan(g)
 		if got, other := edits[0].Volume.NodeId, edits[1].Volume; got != want || !other.Replication.Searching || len(other.Copies) > 0 {
 			t.Errorf("with HasAllReports %t, the writer is host %d, want %d; the searched volume is {%v}", hasAllReports, got, want, other)

@@ -4,11 +4,8 @@
 // that label. Each subtree records the most that any of its hosts offers, so a search skips a subtree that offers too little.
 //
 // A search may yield hosts that don't fit, and schedule.Obstacles decides. A search never leaves out a host that fits.
-// These obstacles still cost a look at each host that has no other:
-//
-//   - ports, interfaces and devices that other VMs use
-//   - missing directories and links, and networks that are cut off
-//   - a combination, such as hosts without free memory among hosts without free vCPUs
+// The search treats a port, an interface or a device of the VM itself as taken, so the caller must add the VM's present host.
+// A host that only a network fault or a rare combination of obstacles rules out still costs a look.
 package hostindex
 
 import (
@@ -26,7 +23,8 @@ import (
 // Index has the hosts that are not lost. The zero value is empty.
 type Index struct {
 	hosts sorted.Map[uint64, *host]
-	trees sorted.Map[string, *tree] // by group
+	trees sorted.Map[string, *tree]     // by group
+	used  sorted.Map[uint64, []feature] // by node: the results of usedBy for its VMs
 }
 
 // A group is a label as key=value, or one of these.
@@ -40,11 +38,12 @@ type host struct {
 	id     uint64
 	key    string
 	groups []string
+	node   *logv1.Node // with the facts, network and labels of this version
 	offer
 }
 
 // Copy returns an independent copy in constant time.
-func (x *Index) Copy() Index { return Index{*x.hosts.Copy(), *x.trees.Copy()} }
+func (x *Index) Copy() Index { return Index{*x.hosts.Copy(), *x.trees.Copy(), *x.used.Copy()} }
 
 // CountExcept returns the number of hosts that are not among the distinct ids.
 func (x *Index) CountExcept(ids []uint64) int {
@@ -61,9 +60,9 @@ func (x *Index) CountExcept(ids []uint64) int {
 func (x *Index) String() string {
 	var b strings.Builder
 	for group, t := range x.trees.Scan {
-		fmt.Fprintf(&b, "%q %v:", group, t.most)
+		fmt.Fprintf(&b, "%q %s:", group, &t.most)
 		t.search(func(*offer) bool { return true }, func(h *host) bool {
-			fmt.Fprintf(&b, " %x %v", h.key, h.offer)
+			fmt.Fprintf(&b, " %x %s", h.key, &h.offer)
 			return true
 		})
 	}
@@ -84,9 +83,49 @@ func (x *Index) Update(old, now *logv1.Node, overcommitMilli uint64) {
 			}
 			is = &h
 		} else {
-			is = new(newHost(now).withLoad(now, overcommitMilli))
+			is = new(x.withFeatures(newHost(now)).withLoad(now, overcommitMilli))
 		}
 	}
+	x.replace(was, is)
+}
+
+// UpdateVM replaces the ports, interfaces and devices of the record old with those of now. Either may be nil.
+func (x *Index) UpdateVM(old, now *logv1.VM) {
+	was, is, from, to := usedBy(old), usedBy(now), old.GetPlacement().GetNodeId(), now.GetPlacement().GetNodeId()
+	if from != to || !slices.Equal(was, is) {
+		x.changeUsed(from, was, nil)
+		x.changeUsed(to, nil, is)
+	}
+}
+
+func (x *Index) changeUsed(id uint64, removed, added []feature) {
+	if len(removed)+len(added) == 0 {
+		return
+	}
+	list, _ := x.used.Delete(id)
+	list = slices.Concat(list, added)
+	for _, f := range removed {
+		if i := slices.Index(list, f); i >= 0 {
+			list = slices.Delete(list, i, i+1)
+		}
+	}
+	if len(list) > 0 {
+		x.used.Set(id, list)
+	}
+	if was, ok := x.hosts.Get(id); ok {
+		x.replace(was, new(x.withFeatures(*was)))
+	}
+}
+
+func (x *Index) withFeatures(h host) host {
+	list, _ := x.used.Get(h.id)
+	h.used = newFeatures(slices.Clone(list))
+	h.has = featuresOf(h.node, candidate.Host(h.node, 0), h.used)
+	return h
+}
+
+// replace removes was, and adds is. Either may be nil.
+func (x *Index) replace(was, is *host) {
 	if was != nil {
 		x.hosts.Delete(was.id)
 		for _, group := range was.groups {
@@ -107,7 +146,7 @@ func (x *Index) Update(old, now *logv1.Node, overcommitMilli uint64) {
 // newHost returns the parts of a host that don't depend on its VMs.
 func newHost(n *logv1.Node) host {
 	view := candidate.Host(n, 0)
-	h := host{id: n.Id, groups: []string{allHosts}, offer: abilitiesOf(view, len(n.Host.Facts.GetDevices()) > 0)}
+	h := host{id: n.Id, groups: []string{allHosts}, node: n, offer: abilitiesOf(view)}
 	if n.Host.Facts == nil {
 		h.groups = append(h.groups, withoutFacts)
 	}
@@ -122,9 +161,9 @@ func newHost(n *logv1.Node) host {
 
 func (h host) withLoad(n *logv1.Node, overcommitMilli uint64) host {
 	load := candidate.Load(n, overcommitMilli)
-	h.key, h.capacity, h.free, h.traits = load.Key(), load.Capacity, freeOf(&load), h.traits|schedulable
+	h.key, h.capacity, h.free, h.traits = load.Key(), front{amountsOf(load.Capacity)}, front{freeOf(&load)}, h.traits|schedulable
 	if !candidate.IsSchedulable(n) { // such hosts come last, and must not make their subtrees look free
-		h.key, h.free, h.traits = "\xff"+h.key, schedule.Resources{}, h.traits&^schedulable
+		h.key, h.free, h.traits = "\xff"+h.key, front{}, h.traits&^schedulable
 	}
 	return h
 }
@@ -137,7 +176,7 @@ func (x *Index) Fitting(n *schedule.Need) iter.Seq[uint64] {
 
 func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
 	want := demandOf(n)
-	want.free, want.traits = n.Resources, want.traits|schedulable
+	want.free, want.deviceKind, want.traits = want.capacity, freeDevice, want.traits|schedulable
 	if len(n.Accept) > 0 && !isBound(n) {
 		want.traits |= diskNotFull
 	}

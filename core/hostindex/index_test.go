@@ -59,7 +59,11 @@ func (d dice) node(id uint64, old *logv1.Node) *logv1.Node {
 		h.Facts.DiskShortage = &logv1.DiskShortage{}
 	}
 	if !d.rarely() {
-		h.Facts.Devices = []*logv1.Device{{Kind: "gpu"}}
+		h.Facts.Devices = []*logv1.Device{{Kind: "gpu", Address: "a"}, {Kind: "gpu", Address: "b"}}[:1+d.upTo(1)]
+	}
+	h.Facts.Links, h.Facts.AllowPaths = []string{fmt.Sprint("br", d.upTo(1))}, []string{fmt.Sprint("/srv/", d.upTo(1))}
+	for i := range d.upTo(1) * maxFeatures / 2 {
+		h.Facts.Links = append(h.Facts.Links, fmt.Sprint("own", id, i))
 	}
 	return n
 }
@@ -76,7 +80,9 @@ func (d dice) need(hosts uint64) schedule.Need {
 		func() { n.Require = d.labels() },
 		func() { n.Networks = []string{"default"} },
 		func() { n.Wants = []schedule.Want{{Bit: 1 << d.upTo(2)}} },
-		func() { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
+		func() { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1 + int(d.upTo(1))}} },
+		func() { n.Links = []string{fmt.Sprint("br", d.upTo(1))} },
+		func() { n.Directories = []string{fmt.Sprint("/srv/", d.upTo(1), "/www")} },
 		func() { n.Only = d.upTo(hosts) },
 		func() {
 			n.Local = []schedule.Local{{Host: d.upTo(hosts), Copies: [5]uint64{d.upTo(hosts), d.upTo(hosts)}}}
@@ -168,13 +174,36 @@ func newFleet(count uint64) (*Index, nodes) {
 
 func TestSearchSkipsUnfitHosts(t *testing.T) {
 	x, all := newFleet(1000)
+	tenant := func(id uint64) *logv1.VM {
+		return &logv1.VM{Placement: &logv1.Placement{NodeId: id, Ports: []*logv1.HostPort{{Port: 80}}, Devices: []*logv1.Device{{Address: "a"}}}}
+	}
+	for id, old := range all {
+		n := logv1.Clone(old)
+		f := n.Host.Facts
+		f.Capacity.Vcpus, f.Labels["zone"], f.Links, f.AllowPaths = 1, fmt.Sprint("z", id%2), []string{"br0"}, []string{"/srv"}
+		if f.Devices = []*logv1.Device{{Kind: "gpu", Address: "a"}}; id%2 == 0 {
+			n.Host.Allocated.MemoryMib = 4
+		} else {
+			n.Host.Allocated.Vcpus = overcommit / 1000
+		}
+		x.UpdateVM(nil, tenant(id))
+		x.Update(old, n, overcommit)
+		all[id] = n
+	}
 	for name, edit := range map[string]func(*schedule.Need){
-		"full":       func(n *schedule.Need) { n.MemoryMiB = 2 },
-		"too large":  func(n *schedule.Need) { n.MemoryMiB = 5 },
-		"label":      func(n *schedule.Need) { n.Require = map[string]string{"id": "0"} },
-		"rare label": func(n *schedule.Need) { n.Require, n.MemoryMiB = map[string]string{"id": "900"}, 2 },
-		"hypervisor": func(n *schedule.Need) { n.Accept[0].ID = 2 },
-		"nix":        func(n *schedule.Need) { n.Nix = true },
+		"full":             func(n *schedule.Need) { n.MemoryMiB = 2 },
+		"too large":        func(n *schedule.Need) { n.MemoryMiB = 5 },
+		"label":            func(n *schedule.Need) { n.Require = map[string]string{"id": "0"} },
+		"rare label":       func(n *schedule.Need) { n.Require, n.MemoryMiB = map[string]string{"id": "900"}, 2 },
+		"hypervisor":       func(n *schedule.Need) { n.Accept[0].ID = 2 },
+		"nix":              func(n *schedule.Need) { n.Nix = true },
+		"vCPUs and memory": func(n *schedule.Need) { n.MilliCPU, n.MemoryMiB = 1000, 1 },
+		"link":             func(n *schedule.Need) { n.Links = []string{"br1"} },
+		"directory":        func(n *schedule.Need) { n.Directories = []string{"/home"} },
+		"taken device":     func(n *schedule.Need) { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
+		"taken port":       func(n *schedule.Need) { n.Ports = []schedule.Port{{Number: 80}} },
+		"zone":             func(n *schedule.Need) { n.AvoidedZones = []string{"z0", "z1"} },
+		"version":          func(n *schedule.Need) { n.LiveClasses = []string{"hypervisor 1 false 9"} },
 	} {
 		n, inspected := schedule.Need{Accept: []schedule.Choice{{ID: 1}}}, 0
 		edit(&n)
@@ -182,9 +211,17 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 			inspected++
 			return all.inspect(n)(id)
 		})
-		if found := slices.Collect(x.Fitting(&n)); len(found) > 0 || inspected > maxDescribedHosts {
-			t.Errorf("%s: the search yields %d hosts, and the reason looks at %d", name, len(found), inspected)
+		want, visited := demandOf(&n), 0
+		want.free, want.deviceKind = want.capacity, freeDevice
+		x.smallestTree(&n).search(func(o *offer) bool { visited++; return want.isMetBy(o) }, func(*host) bool { return true })
+		if found := slices.Collect(x.Fitting(&n)); len(found) > 0 || inspected > maxDescribedHosts || visited > 1 {
+			t.Errorf("%s: the search visits %d offers and yields %d hosts, and the reason looks at %d", name, visited, len(found), inspected)
 		}
+	}
+	x.UpdateVM(tenant(700), nil)
+	n := schedule.Need{Ports: []schedule.Port{{Number: 80}}, Devices: []schedule.Devices{{Kind: "gpu", Count: 1}}}
+	if found := slices.Collect(x.Fitting(&n)); !slices.Equal(found, []uint64{700}) {
+		t.Errorf("after a VM has left host 700, the search yields %v", found)
 	}
 }
 

@@ -1,6 +1,7 @@
 package hostindex
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/schedule"
@@ -17,7 +18,6 @@ const (
 	bridgeHelper
 	diskFiles
 	shares
-	devices
 	kvm
 	networking  // not known to be missing
 	root        // not known to be missing
@@ -35,15 +35,21 @@ func hypervisorTrait(id int32) traits { return hypervisors << (uint32(id) % 32) 
 
 // offer is what a host offers, or the most that any host of a subtree offers.
 type offer struct {
-	free, capacity schedule.Resources
+	free, capacity front
 	traits         traits
-	capabilities   uint64 // of all hypervisors
+	capabilities   uint64    // of all hypervisors
+	has            *features // of any host
+	used           *features // by VMs on each host
+}
+
+func (o *offer) String() string {
+	return fmt.Sprint(o.free, o.capacity, o.traits, o.capabilities, o.has, o.used)
 }
 
 // abilitiesOf returns the offer of a host without its resources.
-func abilitiesOf(h *schedule.Host, hasDevices bool) offer {
+func abilitiesOf(h *schedule.Host) offer {
 	o := offer{traits: diskNotFull.onlyIf(h.Full == nil) | nix.onlyIf(h.Nix) | bridges.onlyIf(h.Bridges) | bridgeHelper.onlyIf(h.BridgeHelper) |
-		diskFiles.onlyIf(h.DiskFiles) | shares.onlyIf(h.Shares) | devices.onlyIf(hasDevices) | kvm.onlyIf(!h.NoKVM) |
+		diskFiles.onlyIf(h.DiskFiles) | shares.onlyIf(h.Shares) | kvm.onlyIf(!h.NoKVM) |
 		networking.onlyIf(h.Networking != schedule.NetworkingNone) | root.onlyIf(h.Networking != schedule.NetworkingRootless)}
 	for _, has := range h.Hypervisors {
 		o.traits |= hypervisorTrait(has.ID)
@@ -52,40 +58,43 @@ func abilitiesOf(h *schedule.Host, hasDevices bool) offer {
 	return o
 }
 
-func freeOf(h *schedule.Host) schedule.Resources {
-	all := larger(h.Capacity, h.Used)
-	return schedule.Resources{MilliCPU: all.MilliCPU - h.Used.MilliCPU, MemoryMiB: all.MemoryMiB - h.Used.MemoryMiB, DiskMiB: all.DiskMiB - h.Used.DiskMiB}
+func freeOf(h *schedule.Host) amounts {
+	all, used := h.Capacity, h.Used
+	return amountsOf(schedule.Resources{
+		MilliCPU:  all.MilliCPU - min(used.MilliCPU, all.MilliCPU),
+		MemoryMiB: all.MemoryMiB - min(used.MemoryMiB, all.MemoryMiB),
+		DiskMiB:   all.DiskMiB - min(used.DiskMiB, all.DiskMiB),
+	})
 }
 
 // include raises o to what other offers.
 func (o *offer) include(other *offer) {
-	o.free, o.capacity = larger(o.free, other.free), larger(o.capacity, other.capacity)
+	for i := range other.free {
+		o.free.include(other.free[i])
+		o.capacity.include(other.capacity[i])
+	}
 	o.traits |= other.traits
 	o.capabilities |= other.capabilities
-}
-
-func larger(a, b schedule.Resources) schedule.Resources {
-	return schedule.Resources{MilliCPU: max(a.MilliCPU, b.MilliCPU), MemoryMiB: max(a.MemoryMiB, b.MemoryMiB), DiskMiB: max(a.DiskMiB, b.DiskMiB)}
-}
-
-func covers(have, need schedule.Resources) bool {
-	return have.MilliCPU >= need.MilliCPU && have.MemoryMiB >= need.MemoryMiB && have.DiskMiB >= need.DiskMiB
+	o.has, o.used = union(o.has, other.has), intersection(o.used, other.used)
 }
 
 // demand is the least that a host must offer.
 type demand struct {
-	offer
+	need           *schedule.Need
+	free, capacity amounts
+	traits         traits
+	capabilities   uint64
+	deviceKind     featureKind
 	// choices has the traits for each accepted hypervisor. One of them is enough.
 	choices []traits
 }
 
-// demandOf returns the demand on an empty host. A host that does not meet it has an obstacle that lasts forever.
+// demandOf returns the demand on a host whose resources and devices are all free. A host that does not meet it has an obstacle that lasts forever.
 func demandOf(n *schedule.Need) demand {
 	routed := len(n.Networks) > 0
-	d := demand{offer: offer{capacity: n.Resources}}
+	d := demand{need: n, capacity: amountsOf(n.Resources), deviceKind: device}
 	d.traits = nix.onlyIf(n.Nix) | bridges.onlyIf(n.Bridges) | bridgeHelper.onlyIf(n.BridgeHelper) | diskFiles.onlyIf(n.DiskFiles) |
-		shares.onlyIf(n.Shares) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits) |
-		devices.onlyIf(slices.ContainsFunc(n.Devices, func(d schedule.Devices) bool { return d.Count > 0 }))
+		shares.onlyIf(n.Shares) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits)
 	for _, k := range n.Accept {
 		d.choices = append(d.choices, hypervisorTrait(k.ID).onlyIf(!n.Nix)|kvm.onlyIf(k.KVM)|root.onlyIf(routed && k.Taps))
 	}
@@ -98,6 +107,7 @@ func demandOf(n *schedule.Need) demand {
 }
 
 func (d *demand) isMetBy(o *offer) bool {
-	return covers(o.free, d.free) && covers(o.capacity, d.capacity) && d.traits&^o.traits == 0 && d.capabilities&^o.capabilities == 0 &&
-		(len(d.choices) == 0 || slices.ContainsFunc(d.choices, func(t traits) bool { return t&^o.traits == 0 }))
+	return o.free.covers(d.free) && o.capacity.covers(d.capacity) && d.traits&^o.traits == 0 && d.capabilities&^o.capabilities == 0 &&
+		(len(d.choices) == 0 || slices.ContainsFunc(d.choices, func(t traits) bool { return t&^o.traits == 0 })) &&
+		!o.blocks(d.need) && o.hasFeatures(d.need, d.deviceKind)
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -17,7 +18,7 @@ import (
 
 // Surroundings are the records that a VM uses.
 type Surroundings interface {
-	VMs(after string, f func(*logv1.VM) bool)
+	Usage() *usage.Index
 	Volume(name string) *logv1.ClusterVolume
 	VolumeUses(uid string) iter.Seq2[*logv1.VM, bool]
 	Image(name string) *logv1.ArtifactRecord
@@ -30,10 +31,10 @@ var deployAnnotations = []string{"blixard/fleet", "blixard/deploy"}
 // IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {
 	running := vm.GetStatus().GetSpecGeneration()
-	if ReachesHost(vm.GetSpec()) || running == 0 || running == vm.SpecGeneration {
-		return ReachesHost(vm.GetSpec())
+	if vmspec.ReachesHost(vm.GetSpec()) || running == 0 || running == vm.SpecGeneration {
+		return vmspec.ReachesHost(vm.GetSpec())
 	}
-	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration >= running && ReachesHost(g.Spec) })
+	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration >= running && vmspec.ReachesHost(g.Spec) })
 }
 
 // affectsGuarded reports whether a command changes a guarded VM, something that it uses, or what an admin will make of it.
@@ -121,7 +122,7 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 	case logv1.Kind_KIND_SNAPSHOT:
 		p := s.Snapshot(name)
 		vm := s.VM(p.GetVm())
-		return ReachesHost(p.GetSpec()) || vm.GetUid() == p.GetVmUid() && IsGuarded(s, vm)
+		return vmspec.ReachesHost(p.GetSpec()) || vm.GetUid() == p.GetVmUid() && IsGuarded(s, vm)
 	case logv1.Kind_KIND_VOLUME:
 		for vm := range s.VolumeUses(s.Volume(name).GetUid()) {
 			if IsGuarded(s, vm) {
@@ -134,12 +135,13 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 	return false
 }
 
-func anyGuarded(s Records, matches func(*logv1.VM) bool) (found bool) {
-	s.VMs("", func(vm *logv1.VM) bool {
-		found = IsGuarded(s, vm) && matches(vm)
-		return !found
-	})
-	return found
+func anyGuarded(s Records, matches func(*logv1.VM) bool) bool {
+	for name := range s.Usage().OfHostAccess() {
+		if vm := s.VM(name); IsGuarded(s, vm) && matches(vm) {
+			return true
+		}
+	}
+	return false
 }
 
 // isGuardedImage reports whether a guarded VM uses an image, or was created from a name. The admin's next VM would use that name again.

@@ -66,7 +66,7 @@ func RightFor(s Records, cmd *logv1.Command) Right {
 
 func rightForOp(s Records, cmd *logv1.Command) Right {
 	editing := func(specs ...*logv1.VMSpec) Right {
-		if slices.ContainsFunc(specs, ReachesHost) {
+		if slices.ContainsFunc(specs, vmspec.ReachesHost) {
 			return ReachHost
 		}
 		return Edit
@@ -119,9 +119,4 @@ func rightForOp(s Records, cmd *logv1.Command) Right {
 		return Edit
 	}
 	return Administer
-}
-
-// ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
-func ReachesHost(spec *logv1.VMSpec) bool {
-	return spec.GetProcess() != nil || vmspec.NixBuilt(spec) || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
 }

@@ -168,6 +168,10 @@ type Need struct {
 	Require map[string]string
 	// Replicas are the other VMs of its service. They rule out no host.
 	Replicas []Replica
+
+	// These fields are no obstacles. They only let package hostindex skip hosts that the caller would reject.
+	LiveClasses  []string // each is among the host's candidate.LiveClasses
+	AvoidedZones []string
 }
 
 // Local is a disk or volume on a specific host.

@@ -6,6 +6,7 @@ package secrets
 import (
 	"bytes"
 	"fmt"
+	"iter"
 	"slices"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -23,9 +24,11 @@ const sealBytes = 64
 
 // Site is the part of the state that decides about secrets.
 type Site struct {
-	Secret  func(name string) *logv1.Secret
-	VMs     func(after string, f func(*logv1.VM) bool)
-	History func(vm string) []*logv1.Generation
+	Secret func(name string) *logv1.Secret
+	VM     func(name string) *logv1.VM
+	// Mounting yields the sorted names of the VMs that have a secret in any of their specs.
+	Mounting func(secret string) iter.Seq[string]
+	History  func(vm string) []*logv1.Generation
 	// Fallback returns the generation that a VM boots while its spec is not built, or nil.
 	Fallback func(*logv1.VM) *logv1.Generation
 }
@@ -51,16 +54,9 @@ func (s Site) UsedBy(vm *logv1.VM) (names []string) {
 	return slices.Compact(names)
 }
 
-// Users returns the VMs that use each secret, by the name of the secret.
-func (s Site) Users() map[string][]*logv1.VM {
-	users := map[string][]*logv1.VM{}
-	s.VMs("", func(vm *logv1.VM) bool {
-		for _, name := range s.UsedBy(vm) {
-			users[name] = append(users[name], vm)
-		}
-		return true
-	})
-	return users
+// Users returns the sorted names of the VMs that use a secret.
+func (s Site) Users(secret string) []string {
+	return slices.DeleteFunc(slices.Collect(s.Mounting(secret)), func(name string) bool { return !slices.Contains(s.UsedBy(s.VM(name)), secret) })
 }
 
 // IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
@@ -137,18 +133,10 @@ func (s Site) CheckDelete(name, uid string, revision uint64) *logv1.Error {
 	case revision != 0 && revision < old.Revision:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
 	}
-	if users := Names(s.Users()[name]); len(users) > 0 {
+	if users := s.Users(name); len(users) > 0 {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, describe.Names(users), users[0])
 	}
 	return nil
-}
-
-// Names returns the names of VMs.
-func Names(vms []*logv1.VM) (names []string) {
-	for _, vm := range vms {
-		names = append(names, vm.Name)
-	}
-	return names
 }
 
 // Response returns the answer to a change. The state keeps answers after a deletion, so they lack the value.

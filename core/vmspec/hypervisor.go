@@ -147,3 +147,8 @@ func checkSlots(s *logv1.VMSpec) *logv1.Error {
 	}
 	return nil
 }
+
+// ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
+func ReachesHost(spec *logv1.VMSpec) bool {
+	return spec.GetProcess() != nil || NixBuilt(spec) || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
+}

@@ -1,3 +1,5 @@
 package api
 
 const MaxWatchItems = maxWatchItems
+
+var LocateVolume = locateVolume

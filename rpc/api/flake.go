@@ -92,7 +92,7 @@ func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1
 		if rank(n) > rank(best) {
 			best = n
 		}
-		return true
+		return rank(best) < 3
 	})
 	return best
 }

@@ -209,18 +209,19 @@ func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStat
 
 // collectStats queries the hosts of the named VMs, or of all VMs if names is empty.
 func (s guestService) collectStats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
+	hosts := map[uint64]bool{}
 	for _, n := range names {
 		if view.VM(n) == nil {
 			return nil, backend.NotFound(text.VMNotFound, n)
 		}
+		hosts[view.VM(n).Placement.GetNodeId()] = true
 	}
-	hosts := map[uint64]bool{}
-	view.VMs("", func(vm *logv1.VM) bool {
-		if id := vm.GetPlacement().GetNodeId(); id != 0 && (len(names) == 0 || slices.Contains(names, vm.Name)) {
-			hosts[id] = true
-		}
-		return true
-	})
+	if len(names) == 0 {
+		view.VMs("", func(vm *logv1.VM) bool {
+			hosts[vm.Placement.GetNodeId()] = true
+			return true
+		})
+	}
 	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	var wait sync.WaitGroup

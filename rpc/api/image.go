@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -59,7 +60,7 @@ func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageReque
 		return nil, err
 	}
 	image := resource.Image(a, nameIn(view))
-	image.Status.Vms = view.ImageUsers(maxImageUsers)[a.Digest]
+	image.Status.Vms = usage.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
 	return image, nil
 }
 
@@ -81,13 +82,12 @@ func (s *Images) findImage(ctx context.Context, name string, stale bool) (*clust
 
 func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesRequest) (*blixardv1.ListImagesResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
-		users := view.ImageUsers(maxImageUsers)
 		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
 			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Labels) {
 				return true
 			}
 			image := resource.Image(a, nameIn(view))
-			image.Status.Vms = users[a.Digest]
+			image.Status.Vms = usage.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
 			return add(a.Digest, image)
 		})
 	})

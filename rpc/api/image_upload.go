@@ -236,7 +236,7 @@ func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64
 
 // countHolders returns how many voters have an artifact, and how many must have it.
 func countHolders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int) {
-	view.Nodes(func(n *logv1.Node) bool {
+	view.Servers(func(n *logv1.Node) bool {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			want++
 			if slices.Contains(r.GetNodes(), n.Id) {

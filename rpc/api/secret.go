@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/secrets"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -58,7 +57,7 @@ func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSe
 }
 
 func secretIn(view *cluster.State, r *logv1.Secret) *blixardv1.Secret {
-	return resource.Secret(r, secrets.Names(cluster.SecretSite(view).Users()[r.Name]))
+	return resource.Secret(r, cluster.SecretSite(view).Users(r.Name))
 }
 
 func (s secretService) GetSecret(ctx context.Context, req *blixardv1.GetSecretRequest) (*blixardv1.Secret, error) {
@@ -77,10 +76,10 @@ func (s secretService) ListSecrets(ctx context.Context, req *blixardv1.ListSecre
 	if err != nil {
 		return nil, err
 	}
-	resp, users := &blixardv1.ListSecretsResponse{Revision: view.Revision()}, cluster.SecretSite(view).Users()
+	resp := &blixardv1.ListSecretsResponse{Revision: view.Revision()}
 	for _, r := range cluster.Secrets(view) {
 		if matchesLabels(r.Labels, req.Labels) {
-			resp.Secrets = append(resp.Secrets, resource.Secret(r, secrets.Names(users[r.Name])))
+			resp.Secrets = append(resp.Secrets, secretIn(view, r))
 		}
 	}
 	return resp, nil

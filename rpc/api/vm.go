@@ -254,7 +254,7 @@ func (s vmService) validateSpec(ctx context.Context, name string, spec *logv1.VM
 	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
 		return err
 	}
-	if err := gate.Require(ctx, permit.ReachHost); err != nil && permit.ReachesHost(spec) { // before Nix reads it
+	if err := gate.Require(ctx, permit.ReachHost); err != nil && vmspec.ReachesHost(spec) { // before Nix reads it
 		return err
 	}
 	return s.checkVM(ctx, spec)

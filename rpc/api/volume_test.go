@@ -5,7 +5,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
 
@@ -40,4 +42,17 @@ func TestUpdateVolumeChangesSizeOrCopies(t *testing.T) {
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 	_, err = update(0, 4)
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
+}
+
+func TestVolumeIsNotReadWhileItsNewestCopyIsSearched(t *testing.T) {
+	a := &rpctest.Node{}
+	w := rpctest.StartCluster(t, rpctest.NoTLS, a)
+	w.Lock()
+	defer w.Unlock()
+	for _, isSearched := range []bool{false, true} {
+		v := &logv1.ClusterVolume{NodeId: a.ID, Status: &logv1.VolumeStatus{Made: true}, Replication: &logv1.Replication{Searching: isSearched}}
+		if _, _, err := api.LocateVolume(w.State, v); (err != nil) != isSearched {
+			t.Errorf("searched: %t, got %v", isSearched, err)
+		}
+	}
 }

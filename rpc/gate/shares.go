@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/socket"
@@ -112,7 +113,7 @@ func RunningSpecs(one *cluster.One) (specs []*logv1.VMSpec, complete bool) {
 // RequireEntry returns why the caller may not enter a VM. self is the id of this node.
 func RequireEntry(ctx context.Context, one *cluster.One, self uint64) error {
 	specs, complete := RunningSpecs(one)
-	if complete && !slices.ContainsFunc(specs, permit.ReachesHost) {
+	if complete && !slices.ContainsFunc(specs, vmspec.ReachesHost) {
 		return nil
 	}
 	if err := Require(ctx, permit.ReachHost); err != nil {

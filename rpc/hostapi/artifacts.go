@@ -13,7 +13,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -130,12 +129,9 @@ func (c *Client) Retrieve(ctx context.Context, view *cluster.State, a *logv1.Art
 		return nil
 	}
 	users := map[uint64]bool{}
-	view.VMs("", func(vm *logv1.VM) bool {
-		if slices.ContainsFunc(records.InputArtifacts(vm.Spec, vm.Pins), func(in *logv1.Artifact) bool { return in.Digest == a.Digest }) {
-			users[vm.GetPlacement().GetNodeId()] = true
-		}
-		return true
-	})
+	for name := range view.Usage().OfArtifact(a.Digest) {
+		users[view.VM(name).GetPlacement().GetNodeId()] = true
+	}
 	var likely, others []uint64
 	for n := range view.Nodes {
 		switch {

@@ -151,7 +151,7 @@ func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders
 				e.Find(m.ID, &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, SizeMib: file.MiB, Replication: file.Blocks.Report()})
 			}
 		}
-		noHosts := func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
+		noHosts := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
 		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
 		for _, id := range currentCopies(found) {
 			if c := w.fileOf(v, id); found.Replication.Key != nil && c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {

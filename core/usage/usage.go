@@ -1,0 +1,119 @@
+// Package usage indexes the VMs by what they use, so that no request about an image or a secret visits all VMs.
+//
+// A VM is listed for its spec, and for each spec in its history. Callers that care about fewer specs check the VMs that they get.
+package usage
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/sorted"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Index has the users of artifacts, secrets and hosts. The zero value is empty. Each query yields names of VMs, in ascending order.
+type Index struct {
+	counts sorted.Map[string, int] // kind, name, "\x00", name of a VM -> number of references
+}
+
+const (
+	artifact   = "a"
+	secret     = "s"
+	hostAccess = "h"
+	disksOn    = "d"
+)
+
+// Copy returns an independent copy in constant time.
+func (x *Index) Copy() Index { return Index{*x.counts.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *Index) String() string { return fmt.Sprintf("%q %v", x.counts.Keys(), x.counts.Values()) }
+
+// OfArtifact yields the VMs that need the artifact with a digest.
+func (x *Index) OfArtifact(digest string) iter.Seq[string] { return x.users(artifact + digest) }
+
+// OfSecret yields the VMs that mount a secret.
+func (x *Index) OfSecret(name string) iter.Seq[string] { return x.users(secret + name) }
+
+// OfHostAccess yields the VMs with a spec for which vmspec.ReachesHost is true.
+func (x *Index) OfHostAccess() iter.Seq[string] { return x.users(hostAccess) }
+
+// Unplaced yields the VMs without a host that have a disk on a node.
+func (x *Index) Unplaced(node uint64) iter.Seq[string] { return x.users(fmt.Sprint(disksOn, node)) }
+
+// First returns at most limit names.
+func First(names iter.Seq[string], limit int) (list []string) {
+	for name := range names {
+		if len(list) == limit {
+			break
+		}
+		list = append(list, name)
+	}
+	return list
+}
+
+func (x *Index) users(thing string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		prefix := thing + "\x00"
+		x.counts.Ascend(prefix, func(key string, _ int) bool { return strings.HasPrefix(key, prefix) && yield(key[len(prefix):]) })
+	}
+}
+
+// UpdateVM replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) UpdateVM(old, now *logv1.VM) {
+	// Nearly every entry of the log changes a VM, and leaves these pointers as they are.
+	if old.GetSpec() != now.GetSpec() || old.GetPins() != now.GetPins() {
+		x.countSpec(now.GetName(), now.GetSpec(), now.GetPins(), +1)
+		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
+	}
+	if was, is := strandedDisks(old), strandedDisks(now); !slices.Equal(was, is) {
+		for _, d := range is {
+			x.count(fmt.Sprint(disksOn, d.NodeId), now.Name, +1)
+		}
+		for _, d := range was {
+			x.count(fmt.Sprint(disksOn, d.NodeId), old.Name, -1)
+		}
+	}
+}
+
+func strandedDisks(vm *logv1.VM) []*logv1.VMDisk {
+	if vm.GetPlacement() != nil {
+		return nil
+	}
+	return vm.GetDisks()
+}
+
+// UpdateHistory is UpdateVM for the earlier specs of a VM.
+func (x *Index) UpdateHistory(old, now *logv1.History) {
+	for _, g := range now.GetGenerations() {
+		x.countSpec(now.Vm, g.Spec, g.Pins, +1)
+	}
+	for _, g := range old.GetGenerations() {
+		x.countSpec(old.Vm, g.Spec, g.Pins, -1)
+	}
+}
+
+func (x *Index) countSpec(vm string, spec *logv1.VMSpec, pins *logv1.Pins, delta int) {
+	for _, a := range records.InputArtifacts(spec, pins) {
+		x.count(artifact+a.Digest, vm, delta)
+	}
+	for _, m := range spec.GetSecrets() {
+		x.count(secret+m.Secret, vm, delta)
+	}
+	if vmspec.ReachesHost(spec) {
+		x.count(hostAccess, vm, delta)
+	}
+}
+
+func (x *Index) count(thing, vm string, delta int) {
+	key := thing + "\x00" + vm
+	if count, _ := x.counts.Get(key); count+delta == 0 {
+		x.counts.Delete(key)
+	} else {
+		x.counts.Set(key, count+delta)
+	}
+}

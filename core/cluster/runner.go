@@ -93,7 +93,11 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	nodes, want, here := copySite(tx.State).PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
-		for h := range tx.candidates(tx.hosts.Fitting(&n), schedule.Need{}) {
+		search := n
+		if tx.VM(vm.Name).GetPlacement().GetNodeId() != here { // the index still has the VM's ports on the host that it leaves
+			search.Ports, search.Interfaces, search.Devices = nil, nil, nil
+		}
+		for h := range tx.candidates(tx.hosts.Fitting(&search), schedule.Need{}) {
 			if len(nodes) >= want {
 				break
 			}

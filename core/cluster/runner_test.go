@@ -242,3 +242,12 @@ func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)
 	}
 }
+
+func TestSourceOfAMoveBecomesAPrebuildHost(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.runVM("web", edited(forwardingSpec(80), fields{"Prebuild": 1}))
+	moved := copyVM(s.VM("web"))
+	moved.Placement.NodeId, moved.PreparedNodes = s.id("bee"), nil
+	s.lastTx().choosePrebuildHosts(moved)
+	wantValues(t, moved.PreparedNodes, s.id("ant"))
+}

@@ -141,6 +141,9 @@ func usedBy(vm *logv1.VM) (list []feature) {
 
 // featuresOf returns what a host has, while its VMs use some features.
 func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
+	if f := n.Host.Facts; len(view.Directories)+len(view.Links)+len(f.GetHypervisors())+len(f.GetDevices()) > 16*maxFeatures {
+		return anyFeatures // a hostile host must not slow down each placement
+	}
 	list := []feature{{kind: zone, name: view.Labels[schedule.ZoneLabel]}}
 	for kind, names := range [][]string{directory: view.Directories, link: view.Links, liveClass: candidate.LiveClasses(n)} {
 		for _, name := range names {

@@ -246,12 +246,12 @@ func (h *Host) Key() string {
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
 	var buf [8]Obstacle
-	least, left := [2]int{}, len(need.Replicas)+spreadHosts
+	least, left, replicas := [2]int{}, len(need.Replicas)+spreadHosts, crowdingOf(need.Replicas)
 	for h := range hosts {
 		if len(Obstacles(buf[:0], h, need)) > 0 {
 			continue
 		}
-		if counts := need.crowding(h); !ok || slices.Compare(counts[:], least[:]) < 0 {
+		if counts := replicas.at(h); !ok || slices.Compare(counts[:], least[:]) < 0 {
 			hypervisor, _ = chooseHypervisor(h, need)
 			id, least, ok = h.ID, counts, true
 		}

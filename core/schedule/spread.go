@@ -15,18 +15,26 @@ type Replica struct {
 // spreadHosts limits how many suitable hosts without a replica Choose compares by their zones.
 const spreadHosts = 64
 
-// crowding returns the number of replicas on a host, and then the number in its zone.
-func (n *Need) crowding(h *Host) (counts [2]int) {
-	for _, r := range n.Replicas {
-		if r.Host == h.ID {
-			counts[0]++
-		}
-		if r.Zone != "" && r.Zone == h.Labels[ZoneLabel] {
-			counts[1]++
+// crowding counts replicas by their hosts and zones.
+type crowding struct {
+	onHost map[uint64]int
+	inZone map[string]int
+}
+
+func crowdingOf(replicas []Replica) (c crowding) {
+	if len(replicas) > 0 {
+		c = crowding{map[uint64]int{}, map[string]int{}}
+	}
+	for _, r := range replicas {
+		if c.onHost[r.Host]++; r.Zone != "" {
+			c.inZone[r.Zone]++
 		}
 	}
-	return counts
+	return c
 }
+
+// at returns the number of replicas on a host, and then the number in its zone.
+func (c crowding) at(h *Host) [2]int { return [2]int{c.onHost[h.ID], c.inZone[h.Labels[ZoneLabel]]} }
 
 // Assume moves replicas of the need to the places that are planned for them.
 func (n *Need) Assume(planned []Replica) {

@@ -8,6 +8,7 @@ package epoch
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -118,9 +119,9 @@ func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
 	return "HostShuttingDown", text.HostShutsDown.With()
 }
 
-// ForgetRefusal deletes the refused boot of a host and the mark of its event, so that the next refusal of that boot is recorded again.
+// ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
 func ForgetRefusal(h *logv1.HostState) {
-	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == Refused+" "+h.RefusedBoot })
+	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, Refused+" ") })
 	h.RefusedBoot, h.RefusedMachineIds = "", nil
 }
 

@@ -64,3 +64,11 @@ func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 		}
 	}
 }
+
+// Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
+func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
+	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{Refused + " present", Cloned + " copy", Refused + " late"}}}
+	if ForgetRefusal(n.Host); HasEvent(n, Refused, "present") || HasEvent(n, Refused, "late") || !HasEvent(n, Cloned, "copy") {
+		t.Errorf("the marks are %q", n.Host.RefusedBoots)
+	}
+}

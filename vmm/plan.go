@@ -237,6 +237,7 @@ func (u *Unit) planPause(now int64, c Context) *Action {
 	}
 	u.pause.ordered, u.pause.retryAt = u.Want.Paused, now+pauseRetry
 	if u.Want.Paused {
+		u.replica.snapshotResumes = false
 		return u.blockingAction(c, Pause)
 	}
 	return u.blockingAction(c, Resume)

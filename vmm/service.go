@@ -28,6 +28,8 @@ type Sockets struct {
 type replica struct {
 	check       *logv1.Health // of the spec that the instance was started with
 	hadListened bool          // an earlier instance has listened
+	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
+	snapshotResumes bool
 
 	inspectID     uint64 // ID of the pending Probe, or 0
 	nextInspectAt int64
@@ -153,7 +155,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	r := &u.replica
 	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
-	mayResume := wasResumed || u.isMigratingOut() || u.pendingVerb == Snapshot && !u.Want.Paused
+	mayResume := wasResumed || u.isMigratingOut() || r.snapshotResumes && (!u.Seen.DiskFull || u.pendingVerb == Snapshot)
 	if !u.isReplica() || len(u.Want.Spec.Networks) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !mayResume {
 		return nil, false
 	}

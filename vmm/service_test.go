@@ -96,6 +96,12 @@ func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 	runCases(t, changes{
 		"during": func(*rig) {},
 		"after":  func(r *rig) { r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}}) },
+		// Seed 1241610: the snapshot resumes the guest, although a pause was requested meanwhile.
+		"during, with a pause": func(r *rig) { r.Want.Paused = true },
+		"after, with a pause": func(r *rig) {
+			r.Want.Paused = true
+			r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}})
+		},
 	}, func(t *testing.T, finish func(*rig)) {
 		r := replicaRig(t)
 		r.reportSockets(0, 80)

@@ -57,6 +57,7 @@ func (u *Unit) planSnapshot(c Context) *Action {
 	for _, o := range u.Want.GetSnapshots() {
 		if u.snapshots[o.Uid] == nil {
 			u.health.probeID = 0 // a pending probe could fail because of the pause
+			u.replica.snapshotResumes = !u.Seen.Paused || !u.Want.Paused
 			a := u.blockingAction(c, Snapshot)
 			a.Snapshot, u.pendingSnapshot = o.Uid, o.Uid
 			return a

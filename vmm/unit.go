@@ -238,9 +238,6 @@ func (u *Unit) Finish(now int64, d Done) {
 	switch {
 	case verb == Snapshot:
 		u.finishSnapshot(d)
-		if !u.Want.GetPaused() { // a Snapshot ends like a Resume
-			u.pause.ordered, u.pause.retryAt = false, now
-		}
 	case verb == Rebind:
 		if u.lease.rebindFailed = d.Err != ""; !u.lease.rebindFailed {
 			u.lease.ordered = u.lease.rebind

@@ -44,7 +44,8 @@ func (s *server) handleSync(m *logv1.Sync) {
 			l.detectClone(v, n, m.BootId)
 			l.suspectIfRebooted(v, n)
 		}
-		if isLate := v.noteNonce(m.Nonce); !isLate || !n.Host.Off { // a late Sync does not show that the machine is on
+		isDuplicate := m.Nonce == v.newestNonce // does not show that the machine is on
+		if v.noteNonce(m.Nonce) && !(isDuplicate && n.Host.Off) {
 			l.recordSync(v, n, m)
 		}
 	}
@@ -54,14 +55,15 @@ func (s *server) handleSync(m *logv1.Sync) {
 	s.rounds.waiting.grants = append(s.rounds.waiting.grants, m)
 }
 
-// noteNonce reports whether a Sync is a duplicate, or was sent before one that has arrived already.
+// noteNonce reports whether no later Sync has overtaken one, whose reports would then be outdated.
 // A daemon counts its nonces up from a random number.
-func (v *hostView) noteNonce(nonce uint64) (isLate bool) {
+func (v *hostView) noteNonce(nonce uint64) bool {
 	const maxOvertaken = 1 << 16
-	if isLate = v.newestNonce-nonce < maxOvertaken; !isLate {
-		v.newestNonce = nonce
+	if behind := v.newestNonce - nonce; behind > 0 && behind < maxOvertaken {
+		return false
 	}
-	return isLate
+	v.newestNonce = nonce
+	return true
 }
 
 // detectClone handles a Sync from a boot that does not own the host's epoch, which is normal for a

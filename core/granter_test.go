@@ -333,3 +333,13 @@ func TestLateSyncDoesNotCancelAConfirmation(t *testing.T) {
 	}
 	r.expect([]int{proposalsAfter(55), proposalsAfter(56), proposalsAfter(57)}, 0, 0, 1)
 }
+
+// Seed 1244394: a running host was recorded as shutting down, half a minute after its shutdown was cancelled.
+func TestOvertakenSyncIsNotRecorded(t *testing.T) {
+	r := newRig(t).lead().sync(hostSync())
+	shuttingDown := func(nonce uint64) *logv1.Sync {
+		return hostSync(func(m *logv1.Sync) { m.Nonce, m.Shutdown = nonce, &logv1.Shutdown{} })
+	}
+	r.expectNone(r.sync(shuttingDown(54)).proposals())
+	r.expect(len(r.sync(shuttingDown(56)).proposals()), 1)
+}

@@ -177,3 +177,12 @@ func TestDryRunCountsReplicasThatItStops(t *testing.T) {
 		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence(text.WouldMove.With("bee", "")+"; "+want))
 	}
 }
+
+// Seed 1245579: the host had removed the VM after the backup, so its new guest had the attempt of the old one.
+func TestNewGuestAfterARestoreDoesNotInheritItsService(t *testing.T) {
+	old := &logv1.VMStatus{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_SERVING}
+	o := &logv1.Observation{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_STARTING}
+	wantEqual(t, service.Observe(old, o), old.Replica)
+	o.SpecGeneration += generationGap
+	wantEqual(t, service.Observe(old, o), o.Replica)
+}

@@ -26,9 +26,10 @@ const (
 )
 
 // Observe returns VMStatus.replica after a report. A restarted daemon and the target of a live move have not checked
-// the guest yet, so the earlier result stays until they have one.
+// the guest yet, so the earlier result stays until they have one. After a restore of the cluster, the attempts may
+// begin again, but with another generation of the spec.
 func Observe(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaState {
-	if (o.Replica == starting || o.Replica == unchecked) && o.Attempt == old.GetAttempt() {
+	if (o.Replica == starting || o.Replica == unchecked) && o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration() {
 		return max(o.Replica, old.GetReplica())
 	}
 	return o.Replica

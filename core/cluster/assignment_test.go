@@ -56,3 +56,14 @@ func TestAssignmentsIncludeLoadedVMWithoutUID(t *testing.T) {
 	_, list := loaded.Assignments(s.id("ant"), 0)
 	wantEqual(t, len(list), 1)
 }
+
+// Seed 1247050: the VM waited for the host of its disks, on which only its newest spec would have fit.
+func TestVMReturnsToItsDisksOnlyIfItsFallbackFits(t *testing.T) {
+	s := webScene(t, edited(systemSpec("a.img"), fields{"OnHostLoss": replace}))
+	s.accept(updateCmd("web", edited(systemSpec("a.img"), fields{"OnHostLoss": replace, "MemoryMib": 400})))
+	released := edited(s.VM("web"), fields{"Placement": nil})
+	for free, isBound := range map[uint64]bool{599: false, 600: true} {
+		s.editNode("ant", fields{"Host.Allocated.MemoryMib": s.NodeByName("ant").Host.Facts.Capacity.MemoryMib - free})
+		wantEqual(t, len(s.vmNeed(released).Local) > 0, isBound)
+	}
+}

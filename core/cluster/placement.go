@@ -69,7 +69,6 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
 	s.addVolumeNeeds(&n, vm.Spec, vm)
-	s.addDiskNeeds(&n, vm)
 	n.Only, n.Replicas = vm.Restore.GetNodeId(), replicaPlaces(s, vm)
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
@@ -83,6 +82,7 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 		n.MemoryMiB = max(n.MemoryMiB, was.MemoryMiB)
 		n.DiskMiB = max(n.DiskMiB, was.DiskMiB)
 	}
+	s.addDiskNeeds(&n, vm) // asks whether the host of the disks fits, so it needs all other requirements
 	return n
 }
 

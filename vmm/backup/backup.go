@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"time"
 
@@ -38,6 +39,9 @@ type Source struct {
 	Session driver.Capturer
 	// Dir is the VM's directory.
 	Dir string
+	// Files has the raw file behind each disk that the hypervisor reaches through a block server, by the name of the disk.
+	// Only the file shows the holes of such a disk.
+	Files map[string]string
 	// WithAgent calls a function with the connection to the guest's agent.
 	WithAgent func(context.Context, func(*agent.Client) error) error
 }
@@ -66,7 +70,7 @@ func (s Source) Send(ctx context.Context, disks []string, moment func(unfrozen s
 		return send(data)
 	}
 	for i := 0; i < len(disks) && err == nil; i++ {
-		if err = sendDisk(ctx, c, disks[i], limited); err != nil {
+		if err = sendDisk(ctx, c, disks[i], s.Files[disks[i]], limited); err != nil {
 			err = fmt.Errorf("disk %s: %w", disks[i], err)
 		}
 	}
@@ -112,7 +116,7 @@ func (s Source) takeFrozen(ctx context.Context, c driver.Capture) (unfrozen stri
 	return unfrozen, take()
 }
 
-func sendDisk(ctx context.Context, c driver.Capture, name string, send func(*logv1.VolumeData) error) error {
+func sendDisk(ctx context.Context, c driver.Capture, name, file string, send func(*logv1.VolumeData) error) error {
 	conn, err := c.Dial(ctx)
 	if err != nil {
 		return err
@@ -123,6 +127,13 @@ func sendDisk(ctx context.Context, c driver.Capture, name string, send func(*log
 	if err != nil {
 		return err
 	}
-	e.saved = c.SavedData(name)
+	if e.saved = c.SavedData(name); file != "" {
+		f, err := os.Open(file)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		e.file = storage.SparseFile{File: f}
+	}
 	return storage.SendRaw(ctx, e, e.size, send)
 }

@@ -38,6 +38,7 @@ type machine struct {
 	session *qemu.Session
 	guest   *qmp.Client
 	devices map[string]string
+	remote  string // the file of the disk with that name
 	graph   string // the result of describe before any backup
 }
 
@@ -73,7 +74,7 @@ func startMachine(t *testing.T) *machine {
 	for _, d := range disks {
 		m.devices[d.Serial] = d.Device
 	}
-	m.graph = m.describe()
+	m.remote, m.graph = filepath.Join(files, "remote"), m.describe()
 	m.openSession()
 	return m
 }
@@ -149,7 +150,8 @@ func (m *machine) request(format string, args ...any) {
 }
 
 func (m *machine) source() Source {
-	return Source{m.session, m.dir.State, func(context.Context, func(*agent.Client) error) error { return syscall.ENOENT }}
+	noAgent := func(context.Context, func(*agent.Client) error) error { return syscall.ENOENT }
+	return Source{m.session, m.dir.State, map[string]string{"remote": m.remote}, noAgent}
 }
 
 // backUp returns for each disk the first byte of each MiB that has data.

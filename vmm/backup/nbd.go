@@ -56,6 +56,8 @@ type export struct {
 	dataStart, dataEnd int64
 	// saved is the capture's SavedData; nil for a read-only disk.
 	saved storage.RawDisk
+	// file is the present content of the disk, from Source.Files, or nil.
+	file storage.RawDisk
 }
 
 func openExport(conn io.ReadWriter, name string) (*export, error) {
@@ -150,7 +152,19 @@ func (e *export) ReadAt(p []byte, offset int64) (n int, err error) {
 }
 
 func (e *export) SkipHole(from int64) (int64, error) {
-	offset := from
+	skip := e.skipByStatus
+	if e.file != nil {
+		skip = e.file.SkipHole
+	}
+	offset, err := skip(from)
+	if err != nil || e.saved == nil || offset == from {
+		return offset, err
+	}
+	saved, err := e.saved.SkipHole(from) // last, because QEMU saves data before it overwrites them
+	return min(offset, saved), err
+}
+
+func (e *export) skipByStatus(offset int64) (int64, error) {
 	for offset >= e.dataEnd && offset < e.size {
 		body, err := e.request(cmdBlockStatus, offset, uint32(min(e.size-offset, 1<<30)), chunkStatus, 12)
 		if err != nil {
@@ -165,10 +179,5 @@ func (e *export) SkipHole(from int64) (int64, error) {
 			e.dataStart, e.dataEnd = offset, offset+length
 		}
 	}
-	offset = max(offset, e.dataStart)
-	if e.saved == nil || offset == from {
-		return offset, nil
-	}
-	saved, err := e.saved.SkipHole(from) // after the status, because QEMU saves data before it overwrites them
-	return min(offset, saved), err
+	return max(offset, e.dataStart), nil
 }

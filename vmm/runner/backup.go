@@ -16,7 +16,17 @@ func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, mom
 	v := h.vms[uid]
 	h.mu.Unlock()
 	sessions := make(chan driver.Session, 1)
-	if v == nil || !v.q.push(func() { sessions <- v.session }) {
+	files := map[string]string{}
+	if v == nil || !v.q.push(func() {
+		if v.session != nil {
+			for _, o := range v.rec.Volumes {
+				if o.Server != "" {
+					files[o.Disk] = h.volumes.DiskPath(o.Volume)
+				}
+			}
+		}
+		sessions <- v.session
+	}) {
 		return ErrNotRunning
 	}
 	var session driver.Session
@@ -32,7 +42,7 @@ func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, mom
 	case !ok:
 		return errors.New("the hypervisor can't copy the disks of a running VM")
 	}
-	return backup.Source{Session: capturer, Dir: v.paths.State, WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
+	return backup.Source{Session: capturer, Dir: v.paths.State, Files: files, WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
 		return h.agents.WithConn(ctx, v.paths.Run, do)
 	}}.Send(ctx, disks, moment, send)
 }

@@ -81,7 +81,7 @@ func serveDisks(h *Host, r *record, b *driver.Boot) error {
 		}
 		for j, o := range r.Volumes {
 			if h.volumes.DiskPath(o.Volume) == d.Path {
-				r.Volumes[j].Server = d.Server
+				r.Volumes[j].Server, r.Volumes[j].Disk = d.Server, d.Name
 			}
 		}
 		if served.IsFile {

@@ -16,6 +16,8 @@ type OpenVolume struct {
 	Own string `json:"own,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
+	// Disk is the name of the disk that Server serves.
+	Disk string `json:"disk,omitempty"`
 }
 
 // VolumesOf returns the volumes that an assignment opens.

@@ -169,13 +169,14 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 	c.expectOutput(`"frozen": true`, "vm", "backup", "db", filepath.Join(t.TempDir(), "backup"), "-o", "json")
 }
 
-// The own disk of a VM with copies is in a volume, which QEMU reaches through the block server.
+// The own disk of a VM with copies is in a volume, which QEMU reaches through the block server. A backup that read
+// its holes would not end in time.
 func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 2)
-	c.Must(pushGuest(c)("web", "--copies", "2", "--disk", "name=own,size=8", "--cmdline", "blixard.note=own")...)
+	c.Must(pushGuest(c)("web", "--copies", "2", "--disk", "name=own,size=20GiB", "--cmdline", "blixard.note=own")...)
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
 	for _, state := range []string{"running", "stopped"} {
@@ -183,7 +184,7 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 		c.expectOutput(`with 1 disk\.`, "vm", "backup", "web", file)
 		c.Must("vm", "stop", "web")
 		c.Must("--timeout", "120s", "vm", "restore", file, "--name", state)
-		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 8<<20, "uid="+vm.GetUid()+" attempt=1"), "vm", "logs", state)
+		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "vm", "logs", state)
 	}
 }
 

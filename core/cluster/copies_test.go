@@ -507,9 +507,9 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsBehind.With("data", "cat"))), true)
 
 	s.runHosts()
-	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesAwaitLongLease.With("cat", "bee"))), true)
-	s.reportRunning("db") // confirms the short lease
 	wantEqual(t, strings.Contains(s.explain(), "cat can take over"), true)
+	scene{s.fixture}.editVM("db", fields{"Placement.TargetLease": logv1.LeaseClass_LEASE_CLASS_LONG})
+	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesAwaitLongLease.With("cat", "bee"))), true)
 }
 
 // changeSet reports one change of the set of one volume by the writer on ant. host is the mirror that it concerns.

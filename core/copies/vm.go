@@ -189,7 +189,7 @@ const (
 	Waits      Risk = "Waits" // by its on_host_loss
 	NoQuorum   Risk = "NoQuorum"
 	NoHostFits Risk = "NoHostFits"
-	LongLease  Risk = "LongLease" // its host has not confirmed the short one, or can't enforce it
+	LongLease  Risk = "LongLease" // its host can't enforce the short one
 )
 
 // Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
@@ -203,7 +203,7 @@ func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1
 		return NoQuorum
 	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return fits(s.Node(id)) }):
 		return NoHostFits
-	case vm.Placement != nil && records.EnforcedLease(vm, s.Node(vm.Placement.NodeId)) != logv1.LeaseClass_LEASE_CLASS_SHORT:
+	case vm.Placement != nil && vm.Placement.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return LongLease
 	}
 	return ""

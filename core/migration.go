@@ -6,7 +6,7 @@ import (
 
 // advanceMigrations proposes the switch of live migrations that are handed over and loaded, and cancels expired ones.
 // The result is true if anything was proposed. Step calls it every time, because the guest is paused until the switch.
-// It looks only at the VMs that have changed, and after a tick at all that migrate.
+// The call visits the VMs that have changed, and after a tick all that migrate.
 func (l *leader) advanceMigrations() (proposed bool) {
 	names := l.dueMigrations
 	l.dueMigrations = nil

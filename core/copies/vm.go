@@ -254,7 +254,7 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	return "; " + text.CopiesNotCurrent.With() + s.describeRepair(volumes)
 }
 
-// areScattered reports whether each volume of a VM on a silent host has a current copy on a responding one, but no such host has all.
+// areScattered reports whether the current copies of a VM on a silent host are on different responding hosts.
 func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 	for _, v := range volumes {
 		hosts := slices.DeleteFunc(InSet(v), func(id uint64) bool { return !responds(s.Node(id)) })

@@ -169,7 +169,7 @@ type Need struct {
 	// Replicas are the other VMs of its service. They rule out no host.
 	Replicas []Replica
 
-	// These fields are no obstacles. They only let package hostindex skip hosts that the caller would reject.
+	// These fields cause no Obstacle. They only let package hostindex skip hosts that the caller would reject.
 	LiveClasses  []string // each is among the host's candidate.LiveClasses
 	AvoidedZones []string
 }

@@ -24,7 +24,7 @@ import (
 //   - Only a copy in the set becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
 //   - A guest uses only the writer's copy, and a volume has one guest that writes.
 //   - A snapshot replaces a file only while no other copy is in the set.
-//   - A copy is retired only if the set has enough others, and no copy in the set is deleted. Its VM keeps a host that can take over.
+//   - A copy is retired only if the set has enough others, and no copy in the set is deleted. A VM keeps a host that can take over.
 //   - VM.copy_nodes are the hosts that are in the sets of all data of the VM.
 //
 // copyMismatch has what must hold at rest.

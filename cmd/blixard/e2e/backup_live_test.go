@@ -169,13 +169,13 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 	c.expectOutput(`"frozen": true`, "vm", "backup", "db", filepath.Join(t.TempDir(), "backup"), "-o", "json")
 }
 
-// The own disk of a VM with copies is in a volume, which QEMU reaches through the block server. A backup that read
-// its holes would not end in time.
+// The own disk of a VM with copies is in a volume, which QEMU reaches through the block server.
+// The disk has the size of a container's layer, and is nearly all holes.
 func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 2)
+	c := startCluster(t, 2, func(o *options) { o.flags = func(int) []string { return []string{"--disk", "100GiB"} } })
 	c.Must(pushGuest(c)("web", "--copies", "2", "--disk", "name=own,size=20GiB", "--cmdline", "blixard.note=own")...)
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")

@@ -38,7 +38,7 @@ func isOwnDir(dir string) bool {
 // removeIfAbandoned returns a message for the user, or "" if dir is not abandoned.
 func removeIfAbandoned(dir string) string {
 	var state devState
-	if readJSON(filepath.Join(dir, devStateFile), &state) != nil || state.Keep {
+	if readJSON(filepath.Join(dir, devStateFile), &state) != nil || state.Protected {
 		return ""
 	}
 	lock, err := tryLock(filepath.Join(dir, devLockFile))

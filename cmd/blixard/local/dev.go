@@ -47,9 +47,9 @@ type DevCluster struct {
 
 // devState is DIR/up.json.
 type devState struct {
-	// Keep protects the cluster from removeAbandoned.
-	Keep  bool    `json:"keep,omitempty"`
-	Nodes []*Node `json:"nodes"`
+	// Protected keeps removeAbandoned away from the cluster.
+	Protected bool    `json:"protected,omitempty"`
+	Nodes     []*Node `json:"nodes"`
 }
 
 const (
@@ -154,7 +154,7 @@ func (d *DevCluster) start(ctx context.Context) ([]*blixardv1.Node, error) {
 			return nil, err
 		}
 	}
-	if err := writeJSON(d.stateFile(), devState{Keep: d.Keep || !d.temporary, Nodes: d.Nodes}); err != nil {
+	if err := writeJSON(d.stateFile(), devState{Protected: d.Keep || !d.temporary, Nodes: d.Nodes}); err != nil {
 		return nil, err
 	}
 	for _, n := range d.Nodes {

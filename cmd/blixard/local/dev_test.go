@@ -14,7 +14,7 @@ func openDev(t *testing.T, cfg DevConfig) *DevCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := writeJSON(d.stateFile(), devState{Keep: cfg.Keep, Nodes: d.Nodes}); err != nil { // as Start does
+	if err := writeJSON(d.stateFile(), devState{Protected: cfg.Keep, Nodes: d.Nodes}); err != nil { // as Start does
 		t.Fatal(err)
 	}
 	return d

@@ -21,7 +21,7 @@ import (
 type UpCmd struct {
 	Nodes     int           `default:"3" help:"Number of nodes."`
 	Dir       string        `placeholder:"DIR" help:"Directory for all data (default: a temporary one). An existing cluster in it is started again."`
-	Keep      bool          `help:"Keep the directory at the end."`
+	Keep      bool          `help:"Keep the files at the end. Without this, a new cluster is deleted, also in --dir."`
 	Lease     time.Duration `placeholder:"15s" help:"Lease duration. A shorter lease restarts lost VMs sooner (minimum 3s)."`
 	AllowPath []string      `placeholder:"DIR" help:"Directory that VMs may share (vm create --share). Repeatable."`
 	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`

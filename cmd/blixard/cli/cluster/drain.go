@@ -206,6 +206,9 @@ func drainText(n *blixardv1.Node) string {
 		}
 	}
 	text := fmt.Sprintf("%d of %d moved", moved, moved+remaining)
+	if moved+remaining == 0 {
+		text = "no VM to move"
+	}
 	for _, w := range []struct {
 		step blixardv1.DrainStep
 		word string

@@ -55,7 +55,7 @@ var layers = []string{
 	"core",
 	"core/cluster",
 	"core/claims",
-	"core/hostindex",
+	"core/catalog core/hostindex",
 	"core/candidate core/layers core/owndisk core/secrets",
 	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
 	"core/service core/usage",
@@ -103,7 +103,7 @@ var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/votes", "core/rekey", "core/candidate", "core/claims", "core/hostindex", "core/owndisk", "core/records", "core/retention", "core/secrets",
 	"core/ipam", "core/layers", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
-	"core/usage", "vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage", "vmm/template",
+	"core/catalog", "core/usage", "vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage", "vmm/template",
 }
 
 var impureImports = []string{

@@ -30,7 +30,8 @@ type leader struct {
 	levelProposedAt     map[uint64]int64 // by node id
 	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
 	dueMigrations       []string         // names of the VMs for the next advanceMigrations
-	pushedTable         uint64           // Meta.network_revision at the last push of the table
+	pushedTable         uint64           // Meta.network_revision at the start of the last push of the table
+	pushedHost          uint64           // the last node of an unfinished push, or 0
 	nextTablePushAt     int64
 	routedEverywhere    uint64 // the revision of the table that all routers had at the last tick
 

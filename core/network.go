@@ -2,8 +2,6 @@ package core
 
 import (
 	"cmp"
-	"maps"
-	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/nettable"
@@ -76,26 +74,33 @@ func (l *leader) assumeCurrentTables() {
 	}
 }
 
-// tablePushCost is the pause after a push of the table, for each host that got it. The leader therefore sends at
-// most 20,000 such messages a second. Changes during a pause share the next push.
+// tablePushCost is the pause in a push of the table for each host. The leader therefore sends at most 20,000
+// such messages a second. Changes during a push share the next one.
 const tablePushCost = milli / 20
 
-// tablePushBurst is the sum of pauses that the leader may skip. A small cluster then never waits.
+// tablePushBurst is the sum of pauses that the leader may skip. A small cluster then never waits,
+// and no step of a large one pushes to more than 200 hosts.
 const tablePushBurst = 10 * milli
 
 // pushNetworkTable sends the hosts the changes of the table without waiting for their next Sync. A VM
 // that has moved is unreachable until they arrive.
 func (l *leader) pushNetworkTable() {
 	revision := l.state.Meta().NetworkRevision
-	if revision == l.pushedTable || l.now.Boot < l.nextTablePushAt {
+	if l.pushedHost == 0 && revision == l.pushedTable || l.now.Boot < l.nextTablePushAt {
 		return
 	}
-	l.pushedTable, l.nextTablePushAt = revision, max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
+	if l.pushedHost == 0 {
+		l.pushedTable = revision
+	}
+	l.nextTablePushAt = max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
 	pages := map[uint64]*logv1.NetworkPage{} // by cursor: most hosts have that of the previous push
-	for _, id := range slices.Sorted(maps.Keys(l.hosts)) {
-		n, v := l.state.Node(id), l.hosts[id]
-		h := n.GetHost()
-		if v.networkCursor == nil || h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Lost {
+	for n := range cluster.NodesAfter(l.state, l.pushedHost) {
+		if l.now.Boot < l.nextTablePushAt {
+			return
+		}
+		l.pushedHost, l.nextTablePushAt = n.Id, l.nextTablePushAt+tablePushCost
+		v, h := l.hosts[n.Id], n.Host
+		if v == nil || v.networkCursor == nil || h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Lost {
 			continue
 		}
 		rows := v.networkCursor.Rows
@@ -104,8 +109,8 @@ func (l *leader) pushNetworkTable() {
 		}
 		if page := pages[rows]; page != nil {
 			v.continueAt(page.To)
-			l.sendGrant(id, l.addressOf(id), &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Network: page})
-			l.nextTablePushAt += tablePushCost
+			l.sendGrant(n.Id, l.addressOf(n.Id), &logv1.Grant{NodeId: n.Id, BootId: h.BootId, Epoch: h.Epoch, Network: page})
 		}
 	}
+	l.pushedHost = 0
 }

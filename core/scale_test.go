@@ -17,7 +17,7 @@ import (
 // largeCluster has one server, and hosts with ten VMs and room for 21 more. The hosts differ in their
 // labels and in their memory, as real ones do.
 type largeCluster struct {
-	*testing.B
+	testing.TB
 	state *cluster.State
 	hosts []uint64
 }
@@ -44,6 +44,23 @@ func BenchmarkLargeCluster(b *testing.B) {
 	}
 }
 
+func TestPushOfRoutesIsSpreadOverSteps(t *testing.T) {
+	c := newLargeCluster(t, 300)
+	n := c.open(firstBatch(largeServer, c.state))
+	c.step(n, Tick{})
+	c.step(n, Tick{})
+	l := n.server.leading
+	l.pushedTable, l.pushedHost, l.nextTablePushAt = 0, 0, 0
+	for _, v := range l.hosts {
+		v.networkCursor = &logv1.NetworkCursor{Rows: c.state.Revision() - 1, Removals: c.state.Revision() - 1}
+	}
+	first := len(c.step(n, nil))
+	n.now.Boot += tablePushBurst
+	if second := len(c.step(n, nil)); first > 200 || first+second != len(c.hosts) {
+		t.Errorf("the steps have sent %d and %d messages", first, second)
+	}
+}
+
 func liveBytes() int64 {
 	var m runtime.MemStats
 	runtime.GC()
@@ -51,8 +68,8 @@ func liveBytes() int64 {
 	return int64(m.HeapAlloc)
 }
 
-func newLargeCluster(b *testing.B, hosts int) *largeCluster {
-	c := &largeCluster{B: b, state: cluster.New()}
+func newLargeCluster(tb testing.TB, hosts int) *largeCluster {
+	c := &largeCluster{TB: tb, state: cluster.New()}
 	c.apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: policy.Defaults(), NetworkCidr: "10.0.0.0/14",
 		Node: &logv1.AddNodeOp{Name: largeServer.Name, Address: largeServer.Address, Key: largeServer.Key, Server: true, Level: cluster.Level},
@@ -85,15 +102,19 @@ func (c *largeCluster) finishPlacing() {
 }
 
 func (c *largeCluster) addHost(i int) uint64 {
-	name := fmt.Sprint("h", i)
+	name, zone, disk := fmt.Sprint("h", i), "east", "ssd"
+	if i%2 == 1 {
+		zone, disk = "west", "hdd"
+	}
 	add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Key: name, Host: true, Level: cluster.Level}
 	id := c.apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}).GetNode().Id
 	c.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: id, BootId: "boot", Facts: &logv1.HostFacts{
 		Capacity: &logv1.Resources{Vcpus: 64, MemoryMib: 32<<10 - 1 - uint64(i%100), DiskMib: 1 << 20}, HoldsForks: true,
 		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
-		Labels:      map[string]string{"name": name, "rack": fmt.Sprint(i / hostsPerRack)},
+		Labels:      map[string]string{"name": name, "rack": fmt.Sprint(i / hostsPerRack), "zone": zone, "disk": disk},
 	}}}})
-	network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1}
+	network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1,
+		Addresses: []string{fmt.Sprintf("172.16.%d.%d/16", i/250, 1+i%250)}, Routes: []string{"172.16.0.0/16"}}
 	c.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: "boot", Epoch: 1, Network: network}}})
 	return id
 }
@@ -110,7 +131,7 @@ func (c *largeCluster) create(name, reason string, edit func(*logv1.VMSpec)) {
 	}
 }
 
-func (c *largeCluster) fork(b *testing.B) *largeCluster {
+func (c *largeCluster) fork(b testing.TB) *largeCluster {
 	return &largeCluster{b, c.state.Fork(), c.hosts}
 }
 
@@ -123,7 +144,7 @@ func threadTime() int64 {
 
 // measure runs op as a benchmark. Each series of ops gets its own copy of the cluster, so that the cluster keeps its size.
 func (c *largeCluster) measure(name string, series int, op func(c *largeCluster, i int)) {
-	c.Run(name, func(b *testing.B) {
+	c.TB.(*testing.B).Run(name, func(b *testing.B) {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		b.ReportAllocs()
@@ -154,11 +175,22 @@ func (c *largeCluster) measureCreates() {
 	measure("no-room", "NoHostFits", func(s *logv1.VMSpec) { s.MemoryMib = 30 << 10 })
 	measure("too-large", cluster.NoHostCan, func(s *logv1.VMSpec) { s.MemoryMib = 40 << 10 })
 	measure("no-label", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} })
+	measure("no-label-pair", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Require = map[string]string{"zone": "east", "disk": "hdd"} })
 	measure("no-hypervisor", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER })
 }
 
 func (c *largeCluster) measureHostChanges() {
 	c.measure("join", 10, func(c *largeCluster, i int) { c.addHost(len(c.hosts) + i) })
+	c.measure("join-and-remove", 10, func(c *largeCluster, _ int) {
+		name := c.state.Node(c.addHost(len(c.hosts))).Name
+		c.apply(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name}}})
+	})
+	c.measure("create-network", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: "shop"}}})
+	})
+	c.measure("add-floating-address", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: "172.16.200.1"}}})
+	})
 	c.measure("move", 1, func(c *largeCluster, _ int) {
 		c.apply(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "vm0", Offline: true}}})
 	})
@@ -177,7 +209,7 @@ func (c *largeCluster) measureHostChanges() {
 			c.Fatal("vm0 has no new host")
 		}
 	})
-	waiting := c.fork(c.B)
+	waiting := c.fork(c.TB)
 	for i := range uint64(1000) { // each is smaller than the older ones, so that their failure proves nothing about it
 		waiting.create(fmt.Sprint("large", i), cluster.NoHostCan, func(s *logv1.VMSpec) { s.MemoryMib = 40<<10 - i })
 	}
@@ -240,8 +272,13 @@ func (c *largeCluster) measureLeader() {
 		for _, v := range l.hosts {
 			v.networkCursor = cursor
 		}
-		if sent := c.step(n, nil); len(sent) != len(c.hosts) {
-			c.Fatalf("the leader has sent %d messages", len(sent))
+		sent := len(c.step(n, nil))
+		for l.pushedHost != 0 {
+			l.nextTablePushAt = 0
+			sent += len(c.step(n, nil))
+		}
+		if sent != len(c.hosts) {
+			c.Fatalf("the leader has sent %d messages", sent)
 		}
 	})
 }
@@ -266,7 +303,7 @@ func (c *largeCluster) measureSnapshot() {
 			c.Fatal("the snapshot is not installed")
 		}
 		inLoop, installs = inLoop+threadTime()-start, installs+1
-		c.ReportMetric(float64(inLoop/installs), "loop-ns/op")
-		c.ReportMetric(float64(len(data)), "snapshot-bytes")
+		c.TB.(*testing.B).ReportMetric(float64(inLoop/installs), "loop-ns/op")
+		c.TB.(*testing.B).ReportMetric(float64(len(data)), "snapshot-bytes")
 	})
 }

@@ -6,11 +6,13 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -24,7 +26,7 @@ func copySite(s *State) copies.Site {
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
 		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled,
 		HasAllReports: func() bool {
-			return !slices.ContainsFunc(slices.Collect(s.Nodes), func(n *logv1.Node) bool { return n.Host.GetUnsearched() })
+			return len(usage.First(catalog.Find[*logv1.Node](&s.catalog, "", catalog.Searching), 1)) == 0
 		},
 	}
 }
@@ -254,10 +256,10 @@ func touchCopiesOn(tx *tx, node uint64) {
 	}
 }
 
-// editReplicated stores each replicated volume as change leaves it.
-func editReplicated(tx *tx, change func(*copies.Edit)) {
-	for _, name := range tx.idx.Replicated.Keys() {
-		if v := tx.Volume(name); !v.Deleting {
+// editReplicated stores the replicated ones of the named volumes as change leaves them.
+func editReplicated(tx *tx, names []string, change func(*copies.Edit)) {
+	for _, name := range names {
+		if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
 			e := copySite(tx.State).Edit(v)
 			change(e)
 			storeEdit(tx, e)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
@@ -224,12 +225,9 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 	if vm.Searching && awaitsAllHosts(vm) || awaitsVolumeSearch(s, vm) {
 		var silent []string
-		s.Nodes(func(n *logv1.Node) bool {
-			if n.GetHost().GetUnsearched() {
-				silent = append(silent, n.Name)
-			}
-			return true
-		})
+		for n := range Find[*logv1.Node](s, "", catalog.Searching) {
+			silent = append(silent, n.Name)
+		}
 		return "DisksSearched", text.DisksSearched.With(describe.Names(silent))
 	}
 	if missing := owndisk.Missing(vm); len(missing) > 0 && !vm.Searching && owndisk.WaitsForHost(vm) {

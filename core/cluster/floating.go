@@ -23,7 +23,7 @@ func FloatingAddresses(s *State) (list []*logv1.FloatingAddress) {
 }
 
 func floatingSite(s *State) floating.Site {
-	return floating.Site{Addresses: FloatingAddresses(s), Owners: &s.addresses, Nodes: s.Nodes, Node: s.Node, IsHeldBack: s.Earlier}
+	return floating.Site{Addresses: FloatingAddresses(s), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.Earlier}
 }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {

@@ -14,6 +14,7 @@ import (
 func (s *State) reindexRecord(key string, old, now proto.Message) {
 	reindexRevision(&s.idx.TableRows, key, nettable.Revision(old), nettable.Revision(now))
 	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
+	s.catalog.Update(key, old, now)
 	kind := now
 	if now == nil {
 		kind = old
@@ -38,6 +39,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		n, _ := now.(*logv1.Node)
 		s.reindexNode(o, n)
 		s.addresses.UpdateNode(o, n)
+		s.holders.Update(o, n)
 		s.reindexPortSpaces(o, n)
 		s.reindexKey(o.GetKey(), n.GetKey(), key)
 		if o.GetKey() != n.GetKey() || o.GetLost() != n.GetLost() || o.GetServer() != n.GetServer() || o.GetName() != n.GetName() {

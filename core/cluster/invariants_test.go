@@ -389,7 +389,7 @@ func (d *driver) checkIndexes() string {
 
 func (s *State) dumpIndexes() []string {
 	list := []string{fmt.Sprintf("%d hosts, %d bytes of events, %d removed, %d bytes of resources, %d answers", s.hostCount, s.eventBytes, s.tombstoneCount, s.resourceBytes, s.answerCount)}
-	list = append(list, s.addresses.String(), s.hosts.String(), s.usage.String())
+	list = append(list, s.addresses.String(), s.hosts.String(), s.usage.String(), s.catalog.String(), s.holders.String())
 	all := reflect.ValueOf(&s.idx).Elem()
 	for i := range all.NumField() {
 		list = append(list, all.Type().Field(i).Name+" "+all.Field(i).Addr().Interface().(fmt.Stringer).String())

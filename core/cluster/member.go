@@ -2,13 +2,12 @@ package cluster
 
 import (
 	"cmp"
-	"encoding/binary"
 	"slices"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -155,23 +154,31 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 		tx.addEvent("NodeMoved", "", n.Name, text.At.With(n.Address))
 	}
 	if tx.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
-		tx.resendAddresses()
+		tx.resendAddress(n)
 	}
 	return nodeResponse(tx.Node(n.Id))
 }
 
-// resendAddresses resends the assignments for which a host may have to call another node: those of
-// VMs that move, or whose newest spec is not built yet. The lists of runners to prebuild are resent, too.
-func (tx *tx) resendAddresses() {
-	editReplicated(tx, (*copies.Edit).Reorder)
-	var preparing []uint64
-	for _, key := range tx.idx.PreparedRunners.Keys() {
-		preparing = append(preparing, binary.BigEndian.Uint64([]byte(key)))
+// resendAddress resends the orders for which a host may have to call a node: those of replicated volumes, of
+// runners to prebuild, and of VMs that move or whose newest spec is not built yet.
+func (tx *tx) resendAddress(n *logv1.Node) {
+	var volumes []string
+	for _, v := range slices.Concat(tx.volumesOf(n.Id), tx.copiesOf(n.Id)) {
+		volumes = append(volumes, v.Name)
 	}
-	tx.notifyPrebuildHosts(preparing)
-	for _, key := range tx.idx.PlacedVMs.Keys() {
-		if vm := tx.VMByUID(key[8:]); records.IsMigrating(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
-			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(binary.BigEndian.Uint64([]byte(key)))))
+	for range Find[*logv1.ArtifactRecord](tx.State, "", catalog.OnNode(n.Id)) { // the host of any copy may fetch an image from n
+		volumes = tx.idx.Replicated.Keys()
+		break
+	}
+	editReplicated(tx, volumes, (*copies.Edit).Reorder)
+	for vm := range Find[*logv1.VM](tx.State, "", catalog.OnNode(n.Id)) {
+		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
+	}
+	for vm := range Find[*logv1.VM](tx.State, "", catalog.CallsPeers) {
+		for _, at := range sidesOf(vm) {
+			if at.p != nil {
+				tx.putAssignmentOn(clone(tx.VM(vm.Name)), copyNode(tx.Node(at.p.NodeId)))
+			}
 		}
 	}
 }
@@ -242,14 +249,7 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	tx.deleteRecord(nodeKey(id))
 	tx.deleteLocalUsers(id)
 	tx.raiseLevel()
-	var held []*logv1.ArtifactRecord
-	tx.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		if slices.Contains(a.Nodes, id) {
-			held = append(held, a)
-		}
-		return true
-	})
-	for _, a := range held {
+	for a := range Find[*logv1.ArtifactRecord](tx.State, "", catalog.OnNode(id)) {
 		a = clone(a)
 		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
 		tx.putRecord(artifactKey(a.Digest), a)

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/service"
@@ -30,7 +31,7 @@ func (s *State) Addresses() *ipam.Index { return &s.addresses }
 
 // Site returns the parts of a state that ranges, addresses and ports must not collide with.
 func Site(s *State) ipam.Site {
-	return ipam.Site{ClusterID: s.meta.ClusterId, Networks: s.Networks, Nodes: s.Nodes, Owners: &s.addresses}
+	return ipam.Site{ClusterID: s.meta.ClusterId, Networks: s.Networks, Node: s.Node, Owners: &s.addresses}
 }
 
 func networkKey(name string) string { return networkPrefix + name }
@@ -100,9 +101,8 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
-	rules := ipam.PortRules{Network: s.Network, Site: Site(s), IsFloating: func(address string) bool {
-		return FloatingAddress(s, address).GetVerified()
-	}}
+	rules := ipam.PortRules{Network: s.Network, Node: s.Node, ReachingHosts: Find[*logv1.ClusterNetwork](s, "", catalog.ReachesHosts),
+		IsFloating: func(address string) bool { return FloatingAddress(s, address).GetVerified() }}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
 		err := service.CheckJoin(otherReplicas(s, vm), rules.Lowest, vmspec.ReachesHost)

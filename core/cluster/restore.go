@@ -90,7 +90,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		a.Nodes = nil
 		tx.putRecord(artifactKey(a.Digest), a)
 	}
-	editReplicated(tx, (*copies.Edit).StartSearch)
+	editReplicated(tx, tx.idx.Replicated.Keys(), (*copies.Edit).StartSearch)
 	tx.resetVMsAfterRestore()
 	defer tx.endSearch() // there may be no host to wait for
 	tx.addEvent("ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
@@ -182,7 +182,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	tx.raiseLevel()
 	tx.addEvent("NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
 	if n.Address != old.Address {
-		tx.resendAddresses()
+		tx.resendAddress(n)
 	}
 	return nodeResponse(tx.Node(n.Id))
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
@@ -227,16 +228,8 @@ func awaitsAllHosts(vm *logv1.VM) bool {
 // only for its own host's report, and for the cluster to settle.
 func (tx *tx) endSearch() {
 	left := !copySite(tx.State).HasAllReports()
-	ends := func(vm *logv1.VM) bool {
-		replaces := !awaitsAllHosts(vm) && !tx.meta.Unsettled && !tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
-		return vm.Searching && (!left || replaces)
-	}
-	var list []*logv1.VM
-	tx.VMs("", func(vm *logv1.VM) bool {
-		if ends(vm) {
-			list = append(list, vm)
-		}
-		return true
+	list := slices.DeleteFunc(slices.Collect(Find[*logv1.VM](tx.State, "", catalog.Searching)), func(vm *logv1.VM) bool {
+		return left && (awaitsAllHosts(vm) || tx.meta.Unsettled || tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched())
 	})
 	for _, vm := range list {
 		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
@@ -279,14 +272,7 @@ func (tx *tx) endSearch() {
 // loseUnsearched notes that a host was removed before it had reported what it has. The host may
 // have had any missing disk.
 func (tx *tx) loseUnsearched() {
-	var list []*logv1.VM
-	tx.VMs("", func(vm *logv1.VM) bool {
-		if vm.Searching {
-			list = append(list, vm)
-		}
-		return true
-	})
-	for _, vm := range list {
+	for vm := range Find[*logv1.VM](tx.State, "", catalog.Searching) {
 		vm = copyVM(vm)
 		vm.SearchIncomplete = true
 		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {

@@ -2,13 +2,15 @@ package cluster
 
 import (
 	"encoding/binary"
-	"math/bits"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/catalog"
+	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/hostindex"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/sorted"
 	"github.com/blixard/blixard/core/usage"
@@ -32,6 +34,8 @@ type State struct {
 	addresses      ipam.Index
 	hosts          hostindex.Index
 	usage          usage.Index
+	catalog        catalog.Index
+	holders        floating.Index
 	hostCount      int
 	networkModes   [logv1.NetworkMode_NETWORK_MODE_ROOT + 1]int // how many nodes have reported each
 	eventBytes     int
@@ -111,7 +115,7 @@ func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
-	c.addresses, c.hosts, c.usage = s.addresses.Copy(), s.hosts.Copy(), s.usage.Copy()
+	c.addresses, c.hosts, c.usage, c.catalog, c.holders = s.addresses.Copy(), s.hosts.Copy(), s.usage.Copy(), s.catalog.Copy(), s.holders.Copy()
 	c.dirty, c.trackChanges = nil, false
 	return &c
 }
@@ -197,7 +201,7 @@ func (s *State) Hash() uint64 {
 	}
 	sum, sums := uint64(0), make(map[string]record, s.records.Len())
 	s.records.Scan(func(key string, r record) bool {
-		r.hash = recordHash(key, encodeRecord(r.msg))
+		r.hash = records.Hash(key, encodeRecord(r.msg))
 		sum += r.hash
 		if s.trackChanges {
 			sums[key] = r
@@ -213,28 +217,6 @@ func (s *State) Hash() uint64 {
 	}
 	return sum
 }
-
-// recordHash hashes one record. The state's hash is the sum of these, so a change updates it in
-// constant time.
-func recordHash(key string, b []byte) uint64 {
-	h := uint64(len(key))<<32 ^ uint64(len(b))
-	for i := range len(key) {
-		h = mixHash(h, uint64(key[i]))
-	}
-	for len(b) >= 8 {
-		h = mixHash(h, binary.LittleEndian.Uint64(b))
-		b = b[8:]
-	}
-	for _, c := range b {
-		h = mixHash(h, uint64(c))
-	}
-	// SplitMix64's finalizer spreads the bits before they are summed.
-	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-	h = (h ^ h>>27) * 0x94d049bb133111eb
-	return h ^ h>>31
-}
-
-func mixHash(h, word uint64) uint64 { return bits.RotateLeft64((h^word)*0x9e3779b97f4a7c15, 29) }
 
 // Changes returns the changes since its last call, oldest first. The slice is valid only until the
 // state changes again.

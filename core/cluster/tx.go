@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -63,7 +64,7 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
 	r := record{msg: m}
 	if tx.hashing {
-		r.hash = recordHash(key, c.Value())
+		r.hash = records.Hash(key, c.Value())
 	}
 	tx.insertRecord(key, r)
 	if tx.trackChanges {

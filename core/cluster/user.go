@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -125,9 +126,7 @@ func ActsAtNode(principal, node string) bool {
 // deleteLocalUsers deletes the roles at a removed node. Their tokens are used on other machines,
 // so only loseNode revokes them.
 func (tx *tx) deleteLocalUsers(node uint64) {
-	for _, u := range tx.Users() {
-		if u.NodeId == node {
-			tx.deleteRecord(userPrefix + u.Name)
-		}
+	for u := range Find[*logv1.User](tx.State, "", catalog.OnNode(node)) {
+		tx.deleteRecord(userPrefix + u.Name)
 	}
 }

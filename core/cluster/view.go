@@ -1,8 +1,12 @@
 package cluster
 
 import (
+	"iter"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
@@ -101,6 +105,19 @@ func (s *State) VMByUID(uid string) *logv1.VM {
 // until f returns false.
 func (s *State) VMs(after string, f func(*logv1.VM) bool) {
 	ascendRecords(s, vmPrefix, after, f)
+}
+
+// Find yields the records of type M that have all terms, and whose name comes after the given one, by ascending name.
+// The name of an image is its digest. At least one term is required.
+func Find[M proto.Message](s *State, after string, terms ...catalog.Term) iter.Seq[M] {
+	return func(yield func(M) bool) {
+		catalog.Find[M](&s.catalog, after, terms...)(func(key string) bool { return yield(getRecord[M](s, key)) })
+	}
+}
+
+// NodesAfter yields the nodes with a higher id than the given one, by ascending id.
+func NodesAfter(s *State, id uint64) iter.Seq[*logv1.Node] {
+	return func(yield func(*logv1.Node) bool) { ascendRecords(s, nodePrefix, sortKey(id), yield) }
 }
 
 // Node returns a node by its id, or nil.

@@ -2,7 +2,6 @@ package floating
 
 import (
 	"encoding/binary"
-	"iter"
 	"net/netip"
 	"slices"
 
@@ -19,9 +18,9 @@ type Site struct {
 	Addresses []*logv1.FloatingAddress
 	// Owners has the addresses of VMs, and their published ports.
 	Owners *ipam.Index
-	// Nodes yields all nodes by ascending id. Node returns one, or nil.
-	Nodes iter.Seq[*logv1.Node]
-	Node  func(id uint64) *logv1.Node
+	Index  *Index
+	// Node returns a node, or nil.
+	Node func(id uint64) *logv1.Node
 	// IsHeldBack reports whether a host gets no table until a restored cluster has settled.
 	IsHeldBack func(*logv1.Node) bool
 }
@@ -57,7 +56,7 @@ func (s Site) CheckAdd(address string) *logv1.Error {
 		return refusal(text.FloatingInNetwork, address)
 	}
 	a, hasHost := netip.MustParseAddr(address), false
-	for n := range s.Nodes {
+	for _, n := range s.nodesNear(a) {
 		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
 			return refusal(text.FloatingOfNode, address, n.Name)
 		}

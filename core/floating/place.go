@@ -137,7 +137,7 @@ func (s Site) move(f *logv1.FloatingAddress) (Change, bool) {
 	}
 	best := s.bestHost(a, max(has, unresponsive))
 	if best == nil {
-		for n := range s.Nodes { // the owner may have been off during the probe
+		for _, n := range s.nodesNear(a) { // the owner may have been off during the probe
 			if standing(n) == ready && hasAddress(n, a) {
 				f = logv1.Clone(f)
 				f.UsedBy, f.NodeId = n.Name, 0
@@ -163,7 +163,7 @@ func (s Site) bestHost(a netip.Addr, above rank) (best *logv1.Node) {
 		holds[f.NodeId]++
 	}
 	misses := func(n *logv1.Node) int { return len(n.Host.Network.UnreachablePeers) }
-	for n := range s.Nodes {
+	for _, n := range s.nodesNear(a) {
 		if r := rankOf(n, a); r > above || r == above && best != nil && cmp.Or(misses(n)-misses(best), holds[n.Id]-holds[best.Id]) < 0 {
 			best, above = n, r
 		}

@@ -1,7 +1,6 @@
 package ipam
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -19,11 +18,11 @@ type Index struct {
 	// runs has the maximal runs of used addresses, first -> last. Finding a free address costs O(log n).
 	runs      sorted.Map[uint32, uint32]
 	macs      sorted.Map[string, string]                // MAC address -> name of a VM
-	users     sorted.Map[string, string]                // network, MAC address -> name of a VM
+	users     sorted.Map[string, string]                // network, name of a VM, MAC address -> that name
 	published sorted.Map[string, publication]           // by portKey
+	bound     sorted.Map[string, publication]           // by boundKey, for each port that is limited to an address
 	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
 	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
-	nodePorts sorted.Map[uint32, int]                   // port -> number of nodes that use it
 	nodes     sorted.Map[string, uint64]                // by nodeKeys
 	portCount int                                       // of all published ranges
 
@@ -44,8 +43,8 @@ type Owner struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
 	return Index{
-		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(),
-		*x.nodePorts.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.bound.Copy(), *x.conflicts.Copy(),
+		*x.members.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
 	}
 }
 
@@ -53,7 +52,7 @@ func (x *Index) Copy() Index {
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.nodePorts.Keys(), x.nodePorts.Values(), x.nodes.Keys())
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys())
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
@@ -63,14 +62,14 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 	if !sameAddresses {
 		for _, a := range old.GetAttachments() {
 			x.macs.Delete(a.Mac)
-			x.users.Delete(a.Network + "/" + a.Mac)
+			x.users.Delete(a.Network + "/" + old.Name + " " + a.Mac)
 			if a.Address != "" {
 				x.release(numberOf(a.Address))
 			}
 		}
 		for _, a := range now.GetAttachments() {
 			x.macs.Set(a.Mac, now.Name)
-			x.users.Set(a.Network+"/"+a.Mac, now.Name)
+			x.users.Set(a.Network+"/"+now.Name+" "+a.Mac, now.Name)
 			if a.Address != "" {
 				x.take(numberOf(a.Address), Owner{VM: now.Name})
 			}
@@ -102,9 +101,7 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
 	}
-	if old == nil || now == nil || old.Host.GetNetwork() != now.Host.GetNetwork() || old.Address != now.Address || old.Lost != now.Lost {
-		x.countNodePorts(old, -1)
-		x.countNodePorts(now, +1)
+	if !HaveSameAddresses(old, now) {
 		for _, key := range nodeKeys(old) {
 			x.nodes.Delete(key)
 		}
@@ -147,13 +144,12 @@ func (x *Index) Owners(spec *logv1.NetworkSpec) iter.Seq2[string, Owner] {
 
 // Users returns the number of interfaces that VMs have on a network, and the first name among those VMs.
 func (x *Index) Users(network string) (vm string, count int) {
-	x.users.Ascend(network+"/", func(key, name string) bool {
-		if !strings.HasPrefix(key, network+"/") {
+	if count = x.users.Count(network+"/", network+"/\xff"); count > 0 {
+		x.users.Ascend(network+"/", func(_, name string) bool {
+			vm = name
 			return false
-		}
-		vm, count = min(cmp.Or(vm, name), name), count+1
-		return true
-	})
+		})
+	}
 	return vm, count
 }
 
@@ -163,13 +159,7 @@ func (x *Index) Use(spec *logv1.NetworkSpec) (size, used uint32) {
 		return 0, 0
 	}
 	p := poolOf(spec)
-	x.runs.Ascend(p.first, func(first, last uint32) bool {
-		if first <= p.last {
-			used += last - first + 1
-		}
-		return first <= p.last
-	})
-	return p.size(), used
+	return p.size(), uint32(x.owners.Count(p.first, p.last+1))
 }
 
 // HostAddress returns the highest free address of the default network, so that VMs get the low ones.

@@ -3,6 +3,8 @@ package ipam
 import (
 	"fmt"
 	"iter"
+	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,6 +16,8 @@ const (
 	byAddress        = "api"
 	byPublicKey      = "key"
 	byMachineAddress = "ip"
+	byPort           = "port"
+	byRoute          = "route"
 )
 
 // nodeKeys returns the keys of a node in Index.nodes: the kind of value, the quoted value, and the id. The node may be nil.
@@ -27,8 +31,48 @@ func nodeKeys(n *logv1.Node) (keys []string) {
 	if n != nil && !n.Lost {
 		add(byAddress, n.Address)
 		add(byPublicKey, string(network.GetPublicKey()))
+		for _, port := range portsOfNode(n) {
+			add(byPort, sortablePort(port))
+		}
+		for _, route := range parseRoutes("", NodeRanges(n)) {
+			add(byRoute, sortableRoute(route.Prefix))
+		}
 	}
 	return keys
+}
+
+func sortablePort(port uint32) string { return fmt.Sprintf("%05d", port) }
+
+func sortableRoute(p netip.Prefix) string { return fmt.Sprintf("%x/%02d", p.Addr().As4(), p.Bits()) }
+
+// HaveSameAddresses reports whether two versions of a node have the same addresses and the same network. Either may be nil.
+func HaveSameAddresses(a, b *logv1.Node) bool {
+	if a == nil || b == nil || a.Address != b.Address || a.Lost != b.Lost || (a.Host == nil) != (b.Host == nil) {
+		return false
+	}
+	x, y := a.Host.GetNetwork(), b.Host.GetNetwork()
+	return slices.Equal(a.MachineAddresses, b.MachineAddresses) && (x == y || logv1.Equal(x, y))
+}
+
+// firstNodeBetween returns the node with the lowest value from first to last, or 0. The values must need no quoting.
+func (x *Index) firstNodeBetween(kind, first, last string) (found uint64) {
+	x.nodes.Ascend(kind+`"`+first, func(key string, id uint64) bool {
+		if key < kind+`"`+last+"\xff" {
+			found = id
+		}
+		return false
+	})
+	return found
+}
+
+// nodeWithRoute returns a node with a range that overlaps an IPv4 prefix, or 0.
+func (x *Index) nodeWithRoute(p netip.Prefix) uint64 {
+	for bits := range p.Bits() {
+		for id := range x.nodesWith(byRoute, sortableRoute(netip.PrefixFrom(p.Addr(), bits).Masked())) {
+			return id
+		}
+	}
+	return x.firstNodeBetween(byRoute, sortableRoute(p), sortableRoute(netip.PrefixFrom(addressOf(lastOf(p)), 32)))
 }
 
 func (x *Index) nodesWith(kind, value string) iter.Seq[uint64] {

@@ -55,26 +55,55 @@ func (p publication) String() string {
 // portKey sorts by protocol, address and port. The ranges of one protocol and address overlap only within a service.
 // The name of the VM follows the key.
 func portKey(protocol logv1.Protocol, address string, port uint32) string {
-	return fmt.Sprintf("%d %s %05d", protocol, address, port)
+	return fmt.Sprintf("%d %s %05d", protocol, canonical(address), port)
+}
+
+// canonical returns the shortest form of an address, which may be "".
+func canonical(address string) string {
+	if a, err := netip.ParseAddr(address); err == nil {
+		return a.String()
+	}
+	return address
+}
+
+// boundKey sorts by protocol and port. The address and the name of the VM follow the key.
+func boundKey(protocol logv1.Protocol, port uint32) string { return portKey(protocol, "", port) }
+
+// boundKeys returns the keys in Index.bound for a forward of a VM.
+func boundKeys(p *logv1.PortForward, vm string) (keys []string) {
+	for port := p.HostPort; p.Address != "" && port <= vmspec.LastPort(vmspec.HostPorts(p)); port++ {
+		keys = append(keys, boundKey(p.Protocol, port)+p.Address+" "+vm)
+	}
+	return keys
 }
 
 func (x *Index) updatePorts(old, now *logv1.VM) {
 	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
 	for _, p := range allPublished(old) {
 		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort) + old.Name)
+		for _, key := range boundKeys(p, old.Name) {
+			x.bound.Delete(key)
+		}
 	}
 	for _, p := range allPublished(now) {
 		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort)+now.Name, publication{now.Name, now.Spec.Service, p})
+		for _, key := range boundKeys(p, now.Name) {
+			x.bound.Set(key, publication{now.Name, now.Spec.Service, p})
+		}
 	}
 }
 
 // findOverlap returns a publication that overlaps p, and is not one of a VM or its service. The VM may be nil.
 func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publication, ok bool) {
-	for address := range x.publishedAddresses(p.Protocol) {
+	last := vmspec.LastPort(vmspec.HostPorts(p))
+	isForeign := func(o publication) bool {
+		return o.vm != vm.GetName() && (o.service == "" || o.service != vm.GetSpec().GetService())
+	}
+	for _, address := range []string{"", "0.0.0.0", "::", canonical(p.Address)} {
 		below := "" // the service of the first range below p; an earlier range of that service may be longer
-		x.published.Descend(portKey(p.Protocol, address, vmspec.LastPort(vmspec.HostPorts(p))+1), func(_ string, o publication) bool {
-			overlaps := o.ports.Address == address && vmspec.ForwardsOverlap(o.ports, p)
-			found, ok = o, overlaps && o.vm != vm.GetName() && (o.service == "" || o.service != vm.GetSpec().GetService())
+		x.published.Descend(portKey(p.Protocol, address, last+1), func(_ string, o publication) bool {
+			overlaps := canonical(o.ports.Address) == address && vmspec.ForwardsOverlap(o.ports, p)
+			found, ok = o, overlaps && isForeign(o)
 			if overlaps {
 				return !ok
 			}
@@ -82,8 +111,15 @@ func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publicati
 			return below != "" && below == o.service
 		})
 		if ok {
-			break
+			return found, true
 		}
+	}
+	if a, err := netip.ParseAddr(p.Address); err != nil || a.IsUnspecified() {
+		end := boundKey(p.Protocol, last+1)
+		x.bound.Ascend(boundKey(p.Protocol, p.HostPort), func(key string, o publication) bool {
+			found, ok = o, isForeign(o) && vmspec.ForwardsOverlap(o.ports, p)
+			return !ok && key < end
+		})
 	}
 	return found, ok
 }
@@ -101,27 +137,12 @@ func (x *Index) PublisherAt(address string) (vm string) {
 	return vm
 }
 
-// publishedAddresses returns each address at which a port of a protocol is published, once.
-func (x *Index) publishedAddresses(protocol logv1.Protocol) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for from := portKey(protocol, "", 0); ; {
-			var next *logv1.PortForward
-			x.published.Ascend(from, func(_ string, o publication) bool {
-				next = o.ports
-				return false
-			})
-			if next.GetProtocol() != protocol || !yield(next.Address) {
-				return
-			}
-			from = portKey(protocol, next.Address, 1<<16)
-		}
-	}
-}
-
 // PortRules holds the parts of the state that limit which ports may be published.
 type PortRules struct {
-	Site
+	Node    func(id uint64) *logv1.Node
 	Network Networks
+	// ReachingHosts yields the networks that may connect to ports of the hosts.
+	ReachingHosts iter.Seq[*logv1.ClusterNetwork]
 	// IsFloating reports whether an address is a floating address of the cluster.
 	IsFloating func(address string) bool
 	// Lowest is the lowest port that the caller may publish. 0: the caller is an admin, and has no limits.
@@ -182,7 +203,7 @@ func forwardOf(r *logv1.PortRange) *logv1.PortForward {
 // checkAllowed refuses a port of the hosts that a network may connect to. The VM would get the connections that are
 // meant for the hosts' programs.
 func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error {
-	for n := range r.Networks {
+	for n := range r.ReachingHosts {
 		for _, allowed := range n.Spec.HostPorts {
 			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
 				return errState(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
@@ -216,15 +237,9 @@ func sameHostPorts(a, b *logv1.PortForward) bool {
 func (x *Index) checkNodes(field string, p *logv1.PortForward, r PortRules) *logv1.Error {
 	a, err := netip.ParseAddr(p.Address)
 	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address) || x.hasNodeWith(byMachineAddress, p.Address)
-	last, isUsed := vmspec.LastPort(vmspec.HostPorts(p)), false
-	x.nodePorts.Ascend(p.HostPort, func(port uint32, _ int) bool {
-		isUsed = port <= last
-		return false
-	})
-	for n := range r.Nodes {
-		if !isUsed {
-			break
-		}
+	last := vmspec.LastPort(vmspec.HostPorts(p))
+	if id := x.firstNodeBetween(byPort, sortablePort(p.HostPort), sortablePort(last)); id != 0 {
+		n := r.Node(id)
 		for _, own := range portsOfNode(n) {
 			if p.HostPort <= own && own <= last {
 				return errState(field, text.PortOfNode, own, n.Name)
@@ -244,14 +259,6 @@ func portsOfNode(n *logv1.Node) []uint32 {
 	}
 	api, _ := strconv.ParseUint(n.Address[strings.LastIndexByte(n.Address, ':')+1:], 10, 16)
 	return slices.DeleteFunc([]uint32{uint32(api), n.Host.GetNetwork().GetPort()}, func(port uint32) bool { return port == 0 })
-}
-
-func (x *Index) countNodePorts(n *logv1.Node, delta int) {
-	for _, port := range portsOfNode(n) {
-		if count, _ := x.nodePorts.Delete(port); count+delta != 0 {
-			x.nodePorts.Set(port, count+delta)
-		}
-	}
 }
 
 func conflictKey(uid string, node uint64) string { return fmt.Sprintf("%s/%020d", uid, node) }

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/sorted"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -29,9 +30,9 @@ var searchedRanges = []string{
 type Site struct {
 	ClusterID string
 	Networks  iter.Seq[*logv1.ClusterNetwork]
-	Nodes     iter.Seq[*logv1.Node]
+	Node      func(id uint64) *logv1.Node
 	Owners    *Index
-	// Founder is the first node, while it is not among Nodes.
+	// Founder is the first node, while the state lacks it.
 	Founder *logv1.AddNodeOp
 }
 
@@ -97,18 +98,18 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	if spec.Cidr == "" && spec.Bridge != "" {
 		return spec, nil
 	}
-	used := site.usedRanges(spec.Bridge == "")
+	overlap := site.overlaps(spec.Bridge == "")
 	if spec.Cidr == "" {
 		bits := otherNetworkBits
 		if name == vmspec.DefaultNetwork {
 			bits = defaultNetworkBits
 		}
-		if spec.Cidr = freeRange(bits, used); spec.Cidr == "" {
+		if spec.Cidr = freeRange(bits, overlap); spec.Cidr == "" {
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
 		}
 	}
 	prefix := netip.MustParsePrefix(spec.Cidr)
-	switch u, found := firstOverlap(used, prefix); {
+	switch u, found := overlap(prefix); {
 	case name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits:
 		return nil, errInvalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
 	case found && u.network != "":
@@ -125,22 +126,35 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	return spec, nil
 }
 
-func (s Site) usedRanges(withRoutes bool) (list []usedRange) {
+// overlaps returns a function that finds a network that overlaps a prefix, or else a route of a node.
+func (s Site) overlaps(withRoutes bool) func(netip.Prefix) (usedRange, bool) {
+	var networks sorted.Map[uint32, usedRange] // by first address; the ranges are disjoint
 	for n := range s.Networks {
-		if n.Spec.Cidr != "" {
-			list = append(list, usedRange{Prefix: netip.MustParsePrefix(n.Spec.Cidr), network: n.Name})
+		if p, err := netip.ParsePrefix(n.Spec.Cidr); err == nil {
+			networks.Set(numberOf(p.Addr().String()), usedRange{Prefix: p, network: n.Name})
 		}
 	}
-	if !withRoutes {
-		return list
-	}
-	for n := range s.Nodes {
-		if !n.Lost {
-			list = append(list, parseRoutes(n.Name, NodeRanges(n))...)
+	return func(p netip.Prefix) (u usedRange, found bool) {
+		first := numberOf(p.Addr().String())
+		check := func(_ uint32, next usedRange) bool {
+			u, found = next, next.Overlaps(p)
+			return false
 		}
+		if networks.Descend(first, check); !found {
+			networks.Ascend(first, check)
+		}
+		if found || !withRoutes {
+			return u, found
+		}
+		if id := s.Owners.nodeWithRoute(p); id != 0 {
+			return firstOverlap(parseRoutes(s.Node(id).Name, NodeRanges(s.Node(id))), p)
+		}
+		return firstOverlap(parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder)), p)
 	}
-	return append(list, parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder))...)
 }
+
+// lastOf returns the highest address of an IPv4 prefix.
+func lastOf(p netip.Prefix) uint32 { return numberOf(p.Addr().String()) | ^uint32(0)>>p.Bits() }
 
 // parseRoutes leaves out routes that are shorter than any network, such as the halves of a VPN's default route.
 func parseRoutes(host string, routes []string) (list []usedRange) {
@@ -159,15 +173,18 @@ func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
 	return usedRange{}, false
 }
 
-// freeRange returns the first range with a prefix length that overlaps none of used, or "".
-func freeRange(bits int, used []usedRange) string {
+// freeRange returns the first range with a prefix length that has no overlap, or "".
+func freeRange(bits int, overlap func(netip.Prefix) (usedRange, bool)) string {
 	for _, searched := range searchedRanges {
 		space := netip.MustParsePrefix(searched)
-		inside := slices.DeleteFunc(slices.Clone(used), func(u usedRange) bool { return !u.Overlaps(space) })
 		for n := numberOf(space.Addr().String()); space.Bits() <= bits && space.Contains(addressOf(n)); n += 1 << (32 - bits) {
 			candidate := netip.PrefixFrom(addressOf(n), bits)
-			if _, found := firstOverlap(inside, candidate); !found {
+			u, found := overlap(candidate)
+			if !found {
 				return candidate.String()
+			}
+			if u.Bits() < bits { // continue after the wider range
+				n = lastOf(u.Prefix) + 1 - 1<<(32-bits)
 			}
 		}
 	}

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func siteWith(routes []string, networks ...*logv1.ClusterNetwork) Site {
-	return Site{ClusterID: "c", Networks: slices.Values(networks), Nodes: slices.Values([]*logv1.Node{}), Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
+	return Site{ClusterID: "c", Networks: slices.Values(networks), Owners: &Index{}, Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
 }
 
 func TestChosenRangeOverlapsNoRoute(t *testing.T) {
@@ -46,4 +48,21 @@ func TestNamedDefaultRangeIsChecked(t *testing.T) {
 		_, err := NewNetwork("default", &logv1.NetworkSpec{Cidr: cidr}, siteWith([]string{"192.168.1.0/24"}))
 		wantEqual(t, err.GetReason(), want)
 	}
+}
+
+func TestIndexFindsOverlappingRoutes(t *testing.T) {
+	prefix := rapid.Custom(func(t *rapid.T) netip.Prefix {
+		address := netip.AddrFrom4([4]byte{10, rapid.ByteRange(0, 3).Draw(t, "second"), rapid.Byte().Draw(t, "third"), rapid.Byte().Draw(t, "fourth")})
+		return netip.PrefixFrom(address, rapid.IntRange(12, 32).Draw(t, "bits")).Masked()
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		var x Index
+		routes, wanted := rapid.SliceOfN(prefix, 0, 4).Draw(t, "routes"), prefix.Draw(t, "wanted")
+		for i, route := range routes {
+			x.UpdateNode(nil, &logv1.Node{Id: uint64(i + 1), Host: &logv1.HostState{Network: &logv1.HostNetwork{Routes: []string{route.String()}}}})
+		}
+		if id := x.nodeWithRoute(wanted); id == 0 && slices.ContainsFunc(routes, wanted.Overlaps) || id != 0 && !routes[id-1].Overlaps(wanted) {
+			t.Fatalf("found the node %d", id)
+		}
+	})
 }

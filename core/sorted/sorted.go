@@ -6,6 +6,7 @@ package sorted
 
 import (
 	"cmp"
+	"sort"
 
 	"github.com/tidwall/btree"
 )
@@ -48,6 +49,17 @@ func (m *Map[K, V]) Ascend(from K, yield func(K, V) bool) {
 // Descend yields the entries with a key of at most from, in descending order.
 func (m *Map[K, V]) Descend(from K, yield func(K, V) bool) {
 	m.tree.Descend(from, func(k K, v any) bool { return yield(k, v.(V)) })
+}
+
+// Count returns the number of keys that are at least from, and less than to. The cost is O(log² n).
+func (m *Map[K, V]) Count(from, to K) int {
+	rank := func(key K) int {
+		return sort.Search(m.Len(), func(i int) bool {
+			k, _, _ := m.tree.GetAt(i)
+			return k >= key
+		})
+	}
+	return rank(to) - rank(from)
 }
 
 // Keys returns all keys in ascending order.

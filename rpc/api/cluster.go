@@ -84,9 +84,11 @@ func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetCluste
 	if err := cmp.Or(s.store.Status().Behind, s.checkLocalViewer(ctx)); err != nil {
 		return nil, err
 	}
-	c := s.describeCluster()
-	for _, id := range s.membership.ReachedHosts() {
-		c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
+	c := s.describeCluster(req.Brief)
+	if !req.Brief {
+		for _, id := range s.membership.ReachedHosts() {
+			c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
+		}
 	}
 	s.describeOutage(ctx, c.Status)
 	if req.Rehearse && c.Status.Quorum && c.Revision != 0 {
@@ -136,8 +138,8 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(permit.View))
 }
 
-// describeCluster returns this node's view of its cluster.
-func (s clusterService) describeCluster() *blixardv1.Cluster {
+// describeCluster returns this node's view of its cluster. See GetClusterRequest for brief.
+func (s clusterService) describeCluster(brief bool) *blixardv1.Cluster {
 	st := s.store.Status()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
@@ -146,8 +148,10 @@ func (s clusterService) describeCluster() *blixardv1.Cluster {
 		out.Revision, status.CommittedRevision = st.Applied, st.Committed
 		// A node that is stopping has no state to show.
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
-			nodes, state, unsettled = nodesOf(view), view, describe.Settling(view.Meta())
-			out.Revision, status.StateHash = view.Revision(), fmt.Sprintf("%016x", view.Hash())
+			nodes, state, unsettled, out.Revision = slices.Collect(view.Servers), view, describe.Settling(view.Meta()), view.Revision()
+			if !brief {
+				nodes, status.StateHash = slices.Collect(view.Nodes), fmt.Sprintf("%016x", view.Hash())
+			}
 		}
 	}
 	if ca := s.tls.CA(); ca != nil {
@@ -189,7 +193,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 	if err == nil {
 		err = s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr})
 	}
-	return s.describeCluster(), err
+	return s.describeCluster(false), err
 }
 
 func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClusterRequest) (*blixardv1.Cluster, error) {
@@ -206,7 +210,7 @@ func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClus
 	if err = cmp.Or(err, checkAdvertise(req.Advertise)); err == nil {
 		err = s.membership.Join(ctx, j)
 	}
-	return s.describeCluster(), err
+	return s.describeCluster(false), err
 }
 
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
@@ -214,7 +218,7 @@ func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.Rejoin
 	if err == nil {
 		err = s.membership.Rejoin(ctx, req.Server, req.CaFingerprint)
 	}
-	return s.describeCluster(), err
+	return s.describeCluster(false), err
 }
 
 func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
@@ -276,7 +280,7 @@ func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.Co
 		return out, nil
 	}
 	op := &logv1.ConfirmOldOffOp{}
-	for _, n := range nodesOf(view) {
+	for n := range view.Nodes {
 		if slices.Contains(req.NodeUids, cluster.UIDOf(n)) {
 			op.NodeIds = append(op.NodeIds, n.Id)
 		}
@@ -350,7 +354,7 @@ func (s clusterService) RestoreCluster(
 		return nil, err
 	}
 	return &blixardv1.RestoreClusterResponse{
-		Cluster: s.describeCluster(), VmCount: vms, Wait: durationpb.New(wait),
+		Cluster: s.describeCluster(false), VmCount: vms, Wait: durationpb.New(wait),
 		UnreadableSecretCount: uint32(secrets), UnreadableHostKeyCount: uint32(hostKeys),
 	}, nil
 }

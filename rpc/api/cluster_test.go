@@ -76,6 +76,10 @@ func TestNodesAndMembers(t *testing.T) {
 	if err != nil || st.Status.StateHash == "" || st.Status.Message == "" || st.Revision == 0 {
 		t.Errorf("status: %v, %v", st, err)
 	}
+	brief, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{Brief: true})
+	if err != nil || brief.Status.StateHash != "" || len(brief.Status.Nodes) != 1 || brief.Id != st.Id {
+		t.Errorf("brief status: %v, %v", brief, err)
+	}
 	if _, err := c.API.Cluster.CreateCluster(ctx, &blixardv1.CreateClusterRequest{}); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		t.Errorf("init of a member: %v", err)
 	}

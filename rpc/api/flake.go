@@ -1,11 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -77,23 +78,20 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 // chooseEvaluator returns a responding host with Nix, or nil. The same host is chosen each time,
 // because it has downloaded the inputs.
 func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1.Node) {
-	rank := func(n *logv1.Node) int {
-		switch h := n.GetHost(); {
-		case !h.GetFacts().GetNix() || h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
-			return 0
-		case !matchesLabels(candidate.Labels(n), labels):
-			return 1
-		case n.Cordoned:
-			return 2
+	for _, wanted := range []map[string]string{labels, nil} {
+		for n := range listed[*logv1.Node](view, "", wanted, catalog.HasNix) {
+			if n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+				continue
+			}
+			if !n.Cordoned {
+				return n
+			}
+			best = cmp.Or(best, n)
 		}
-		return 3
+		if best != nil {
+			break
+		}
 	}
-	view.Nodes(func(n *logv1.Node) bool {
-		if rank(n) > rank(best) {
-			best = n
-		}
-		return rank(best) < 3
-	})
 	return best
 }
 

@@ -56,7 +56,10 @@ const maxImageUsers = 100
 
 func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageRequest) (*blixardv1.Image, error) {
 	view, a, err := s.findImage(ctx, req.Name, req.Stale)
-	if err != nil {
+	if view != nil && a == nil {
+		a = imageWithPrefix(view, req.Name)
+	}
+	if a == nil {
 		return nil, err
 	}
 	image := resource.Image(a, nameIn(view))
@@ -64,7 +67,24 @@ func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageReque
 	return image, nil
 }
 
-// findImage returns the image with a name or digest.
+// minDigestPrefix is the length of an id in 'blixard images'.
+const minDigestPrefix = 12
+
+// imageWithPrefix returns the only image whose digest begins with a prefix, or nil.
+func imageWithPrefix(view *cluster.State, prefix string) (found *logv1.ArtifactRecord) {
+	for a := range listed[*logv1.ArtifactRecord](view, prefix, nil) {
+		switch {
+		case len(prefix) < minDigestPrefix || !strings.HasPrefix(a.Digest, prefix):
+			return found
+		case found != nil:
+			return nil
+		}
+		found = a
+	}
+	return found
+}
+
+// findImage returns the image with a name or digest. The state is also returned if it has no such image.
 func (s *Images) findImage(ctx context.Context, name string, stale bool) (*cluster.State, *logv1.ArtifactRecord, error) {
 	view, err := s.store.State(ctx, stale)
 	if err != nil {
@@ -75,17 +95,14 @@ func (s *Images) findImage(ctx context.Context, name string, stale bool) (*clust
 		found = view.Image(name)
 	}
 	if found == nil {
-		return nil, nil, apierr.NotFound("no image has this name or digest", "'blixard image list' shows the existing ones")
+		return view, nil, apierr.NotFound("no image has this name or digest", "'blixard image list' shows the existing ones")
 	}
 	return view, found, nil
 }
 
 func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesRequest) (*blixardv1.ListImagesResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
-		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Labels) {
-				return true
-			}
+		listed[*logv1.ArtifactRecord](view, after, req.Labels)(func(a *logv1.ArtifactRecord) bool {
 			image := resource.Image(a, nameIn(view))
 			image.Status.Vms = usage.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
 			return add(a.Digest, image)

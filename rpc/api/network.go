@@ -73,9 +73,7 @@ func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetwor
 
 func (s networkService) ListNetworks(ctx context.Context, req *blixardv1.ListNetworksRequest) (*blixardv1.ListNetworksResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
-		view.Networks(func(n *logv1.ClusterNetwork) bool {
-			return n.Name <= after || !matchesLabels(n.GetTags().GetLabels(), req.Labels) || add(n.Name, networkIn(view, n))
-		})
+		listed[*logv1.ClusterNetwork](view, after, req.Labels)(func(n *logv1.ClusterNetwork) bool { return add(n.Name, networkIn(view, n)) })
 	})
 	if err != nil {
 		return nil, err

@@ -9,7 +9,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/text"
@@ -51,10 +50,8 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequest) (*blixardv1.ListNodesResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
 		st := s.store.Status()
-		all := nodesOf(view)
-		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
-		for _, n := range all {
-			if n.Name > after && matchesLabels(candidate.Labels(n), req.Labels) && !add(n.Name, withoutStalePhase(st, resource.Node(view, n))) {
+		for n := range listed[*logv1.Node](view, after, req.Labels) {
+			if !add(n.Name, withoutStalePhase(st, resource.Node(view, n))) {
 				return
 			}
 		}
@@ -99,14 +96,6 @@ func (s nodeService) PromoteNode(ctx context.Context, req *blixardv1.PromoteNode
 
 func (s nodeService) DemoteNode(ctx context.Context, req *blixardv1.DemoteNodeRequest) (*blixardv1.Node, error) {
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name}}})
-}
-
-func nodesOf(view *cluster.State) (list []*logv1.Node) {
-	view.Nodes(func(n *logv1.Node) bool {
-		list = append(list, n)
-		return true
-	})
-	return list
 }
 
 // PlanNodeDrain returns what a drain would do with the VMs of nodes.

@@ -6,9 +6,11 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
+	"iter"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -75,6 +77,11 @@ func listPage[T proto.Message](
 		return true
 	})
 	return p, nil
+}
+
+// listed yields the resources of a list that have some labels and further terms, after a name.
+func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...catalog.Term) iter.Seq[M] {
+	return cluster.Find[M](view, after, append(append(catalog.Labels(labels), terms...), catalog.Listed)...)
 }
 
 func matchesLabels(have, want map[string]string) bool {

@@ -151,6 +151,30 @@ func TestListPages(t *testing.T) {
 	}
 }
 
+func TestListVMsByHostPort(t *testing.T) {
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
+	vms, ctx := vmClient(n), t.Context()
+	for name, p := range map[string]*blixardv1.PortForward{"one": {HostPort: 8000, GuestPort: 80}, "range": {HostPort: 8002, GuestPort: 80, Count: 40}} {
+		spec := rpctest.PublicSpec()
+		spec.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
+		spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{p}}}
+		if _, err := vms.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: spec, Stopped: true}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for port, want := range map[uint32]string{7999: "", 8000: "one", 8001: "", 8002: "range", 8041: "range", 8042: ""} {
+		list, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{HostPort: port})
+		got := ""
+		for _, vm := range list.GetVms() {
+			got += vm.Name
+		}
+		if err != nil || got != want {
+			t.Errorf("port %d: %q, %v", port, got, err)
+		}
+	}
+}
+
 // largestGRPC is the size above which ordinary gRPC clients refuse a message.
 const largestGRPC = 4 << 20
 

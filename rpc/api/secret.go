@@ -77,10 +77,8 @@ func (s secretService) ListSecrets(ctx context.Context, req *blixardv1.ListSecre
 		return nil, err
 	}
 	resp := &blixardv1.ListSecretsResponse{Revision: view.Revision()}
-	for _, r := range cluster.Secrets(view) {
-		if matchesLabels(r.Labels, req.Labels) {
-			resp.Secrets = append(resp.Secrets, secretIn(view, r))
-		}
+	for r := range listed[*logv1.Secret](view, "", req.Labels) {
+		resp.Secrets = append(resp.Secrets, secretIn(view, r))
 	}
 	return resp, nil
 }

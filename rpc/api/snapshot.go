@@ -7,6 +7,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -58,9 +59,11 @@ func (s snapshotService) GetSnapshot(ctx context.Context, req *blixardv1.GetSnap
 
 func (s snapshotService) ListSnapshots(ctx context.Context, req *blixardv1.ListSnapshotsRequest) (*blixardv1.ListSnapshotsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Snapshot) bool) {
-		view.Snapshots(func(p *logv1.VMSnapshot) bool {
-			return p.Name <= after || req.Vm != "" && p.Vm != req.Vm || !matchesLabels(p.GetTags().GetLabels(), req.Labels) || add(p.Name, resource.Snapshot(p))
-		})
+		term := catalog.Listed
+		if req.Vm != "" {
+			term = catalog.OfVM(req.Vm)
+		}
+		listed[*logv1.VMSnapshot](view, after, req.Labels, term)(func(p *logv1.VMSnapshot) bool { return add(p.Name, resource.Snapshot(p)) })
 	})
 	if err != nil {
 		return nil, err

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/records"
@@ -83,17 +86,48 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
-		view.VMs(after, func(vm *logv1.VM) bool {
-			if !matchesLabels(vm.GetTags().GetLabels(), req.Labels) || req.Node != "" && vm.GetPlacement().GetNode() != req.Node {
-				return true
+		for vm := range candidateVMs(view, after, req) {
+			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort))
+			if matches && !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
+				return
 			}
-			return add(vm.Name, resource.VMIn(view, view.Shown(vm)))
-		})
+		}
 	})
 	if err != nil {
 		return nil, err
 	}
 	return &blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+// candidateVMs yields the VMs after a name that are on the node of a request, and may match its other filters.
+func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsRequest) iter.Seq[*logv1.VM] {
+	terms := catalog.Labels(req.Labels)
+	if req.HostPort != 0 {
+		terms = append(terms, catalog.NearPort(req.HostPort))
+	}
+	switch {
+	case req.Node != "":
+		var list []*logv1.VM
+		view.Placed(view.NodeByName(req.Node).GetId(), func(vm *logv1.VM) bool {
+			if vm.Name > after && vm.Placement.GetNode() == req.Node {
+				list = append(list, vm)
+			}
+			return true
+		})
+		slices.SortFunc(list, func(a, b *logv1.VM) int { return strings.Compare(a.Name, b.Name) })
+		return slices.Values(list)
+	case len(terms) > 0:
+		return cluster.Find[*logv1.VM](view, after, terms...)
+	}
+	return func(yield func(*logv1.VM) bool) { view.VMs(after, yield) }
+}
+
+func publishes(spec *logv1.VMSpec, port uint32) bool {
+	return slices.ContainsFunc(spec.GetNetworks(), func(w *logv1.Interface) bool {
+		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool {
+			return p.HostPort <= port && port <= vmspec.LastPort(vmspec.HostPorts(p))
+		})
+	})
 }
 
 func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
@@ -245,7 +279,7 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if err != nil {
 		return nil, err
 	}
-	out, refusal := view.Explain(vm.Name)
+	out, refusal := cluster.Explain(view, vm.Name, int(req.MaxHosts))
 	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, apierr.From(refusal)
 }
 

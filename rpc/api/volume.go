@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -87,26 +88,23 @@ func validateVolumeName(name string) error {
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
-	var unknown []*blixardv1.UnknownVolume
+	var unknown []*blixardv1.UnknownVolume // for the last page
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
-		view.Nodes(func(n *logv1.Node) bool {
-			for _, v := range n.GetHost().GetOrphanVolumes() {
+		for v := range listed[*logv1.ClusterVolume](view, after, req.Labels) {
+			if !add(v.Name, resource.Volume(view, v)) {
+				return
+			}
+		}
+		for n := range cluster.Find[*logv1.Node](view, "", catalog.HasOrphans) {
+			for _, v := range n.Host.OrphanVolumes {
 				unknown = append(unknown, &blixardv1.UnknownVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
 			}
-			return true
-		})
-		view.Volumes(func(v *logv1.ClusterVolume) bool {
-			return v.Name <= after || v.Owner != "" || !matchesLabels(v.GetTags().GetLabels(), req.Labels) || add(v.Name, resource.Volume(view, v))
-		})
+		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	out := &blixardv1.ListVolumesResponse{Volumes: p.items, NextPageToken: p.next, Revision: p.revision}
-	if p.next == "" {
-		out.UnknownVolumes = unknown
-	}
-	return out, nil
+	return &blixardv1.ListVolumesResponse{Volumes: p.items, UnknownVolumes: unknown, NextPageToken: p.next, Revision: p.revision}, nil
 }
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
@@ -170,8 +168,18 @@ func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.Recover
 	if vmspec.ValidateName(req.Node) != nil {
 		return nil, apierr.Invalid("node", fmt.Sprintf("%.100q is not the name of a host", req.Node), "'blixard volume get "+req.Name+"' shows the copies")
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_RecoverVolume{
-		RecoverVolume: &logv1.RecoverVolumeOp{Name: req.Name, From: req.Node}}}, s.volumeOf(ctx))
+	cmd := &logv1.Command{Op: &logv1.Command_RecoverVolume{RecoverVolume: &logv1.RecoverVolumeOp{Name: req.Name, From: req.Node}}}
+	if !req.ValidateOnly {
+		return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+	}
+	view, err := s.store.State(ctx, false)
+	if err == nil {
+		err = apierr.From(view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd).Error)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return resource.Volume(view, view.Volume(req.Name)), nil
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {

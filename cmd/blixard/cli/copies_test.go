@@ -188,7 +188,7 @@ func TestDrainWaitsForCopies(t *testing.T) {
 	c.wantProgress("volume update data --copies 2", "n2 (42%)", `^data +16Mi +n1 \(writer\), n2 +-`)
 	c.wantProgress("node drain n2", "waiting for the copies of data to n3 (42%)", "!stays")
 	c.want("volume list", `n1 \(writer\), n3 +-`)
-	c.want("node drain n3", "the copy of data stays")
+	c.want("node drain n3", "the copy of data stays", "no VM to move")
 }
 
 func TestRecoverVolumeNeedsConsentAndWaitsForTheLease(t *testing.T) {
@@ -199,6 +199,7 @@ func TestRecoverVolumeNeedsConsentAndWaitsForTheLease(t *testing.T) {
 	for !strings.Contains(c.want("volume list"), "42%") {
 		time.Sleep(10 * time.Millisecond)
 	}
+	c.match(c.run(failure.ExitConflict, &trigger{}, "volume recover data --from n1"), "!would be lost")
 	c.silence(0)
 	c.want("volume get data", `n1 \(writer, absent\), n2 \(outdated\)`, "'blixard volume recover data --from n2'")
 	c.match(c.run(failure.ExitUsage, &trigger{}, "volume recover data --from n2"), "--yes")

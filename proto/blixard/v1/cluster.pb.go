@@ -525,7 +525,9 @@ func (x *Pins) GetLock() *ImageRef {
 type GetClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also return ClusterStatus.rehearsal.
-	Rehearse      bool `protobuf:"varint,30,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
+	Rehearse bool `protobuf:"varint,30,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
+	// List only the servers, and leave out state_hash and reached_hosts. The time then does not grow with the cluster.
+	Brief         bool `protobuf:"varint,31,opt,name=brief,proto3" json:"brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -563,6 +565,13 @@ func (*GetClusterRequest) Descriptor() ([]byte, []int) {
 func (x *GetClusterRequest) GetRehearse() bool {
 	if x != nil {
 		return x.Rehearse
+	}
+	return false
+}
+
+func (x *GetClusterRequest) GetBrief() bool {
+	if x != nil {
+		return x.Brief
 	}
 	return false
 }
@@ -1620,9 +1629,10 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
-	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"/\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"E\n" +
 	"\x11GetClusterRequest\x12\x1a\n" +
-	"\brehearse\x18\x1e \x01(\bR\brehearse\"\x14\n" +
+	"\brehearse\x18\x1e \x01(\bR\brehearse\x12\x14\n" +
+	"\x05brief\x18\x1f \x01(\bR\x05brief\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x99\x01\n" +

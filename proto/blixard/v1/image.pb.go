@@ -450,7 +450,7 @@ func (x *ImageStatus) GetVms() []string {
 
 type GetImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name or the digest.
+	// The name, the digest, or at least 12 digits with which only one digest begins.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Return the local copy of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`

@@ -2080,7 +2080,9 @@ type ListVMsRequest struct {
 	// Return the local copy of the server, which may be out of date.
 	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Only VMs on the node with this name.
-	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	// Only VMs whose spec publishes this port of the hosts, also if they are stopped.
+	HostPort      uint32 `protobuf:"varint,6,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2148,6 +2150,13 @@ func (x *ListVMsRequest) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *ListVMsRequest) GetHostPort() uint32 {
+	if x != nil {
+		return x.HostPort
+	}
+	return 0
 }
 
 type ListVMsResponse struct {
@@ -3492,7 +3501,9 @@ type ExplainVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Return the local copy of the server, which may be out of date.
-	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Judge only this many hosts, the oldest first (default: all). The summary then counts only those.
+	MaxHosts      uint32 `protobuf:"varint,3,opt,name=max_hosts,json=maxHosts,proto3" json:"max_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3539,6 +3550,13 @@ func (x *ExplainVMRequest) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *ExplainVMRequest) GetMaxHosts() uint32 {
+	if x != nil {
+		return x.MaxHosts
+	}
+	return 0
 }
 
 type ExplainVMResponse struct {
@@ -4316,14 +4334,15 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xf1\x01\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x8e\x02\n" +
 	"\x0eListVMsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12>\n" +
 	"\x06labels\x18\x03 \x03(\v2&.blixard.v1.ListVMsRequest.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\x1a9\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1b\n" +
+	"\thost_port\x18\x06 \x01(\rR\bhostPort\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
@@ -4463,10 +4482,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\freplace_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12)\n" +
 	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x129\n" +
 	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\x12\x14\n" +
-	"\x05layer\x18\x06 \x01(\x04R\x05layer\"<\n" +
+	"\x05layer\x18\x06 \x01(\x04R\x05layer\"Y\n" +
 	"\x10ExplainVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"g\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1b\n" +
+	"\tmax_hosts\x18\x03 \x01(\rR\bmaxHosts\"g\n" +
 	"\x11ExplainVMResponse\x12\x18\n" +
 	"\asummary\x18\x01 \x01(\tR\asummary\x128\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x1c.blixard.v1.PlacementVerdictR\bverdicts\"\x8f\x01\n" +

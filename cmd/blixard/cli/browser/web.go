@@ -37,7 +37,7 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	if err != nil {
 		return err
 	}
-	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{}); err != nil {
+	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true}); err != nil {
 		return err
 	}
 	listener, err := net.Listen("tcp4", fmt.Sprint("127.0.0.1:", c.Port))

@@ -19,11 +19,11 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
 		return "the command does not use the socket of a node on this machine", nil
 	}
-	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	cluster, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
 	switch {
 	case err != nil:
 		return "", err
-	case len(cluster.GetStatus().GetNodes()) > 1:
+	case len(cluster.Nodes) > 1:
 		return "the cluster has several machines", nil
 	case d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return "Firecracker does not support shares", nil
@@ -39,23 +39,49 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 	return "", d.LocateRefusal(err)
 }
 
-// The ports that TakeFreePorts chooses. Linux does not use them for outgoing connections.
+// The ports that Ports.Take chooses. Linux does not use them for outgoing connections.
 const (
 	firstFreePort = 61000
 	FreePorts     = 65536 - firstFreePort
 )
 
-// TakeFreePorts adds at most FreePorts consecutive ports to the taken ones, and returns the first.
+// Ports chooses free ports of the hosts. The zero value only avoids the ports that it has chosen.
+type Ports struct {
+	// Taken has ports to avoid.
+	Taken []uint32
+	// IsPublished, if set, reports whether a VM has a port.
+	IsPublished func(port uint32) bool
+}
+
+// PortsOf returns the Ports that avoid the ports of the cluster's VMs.
+func PortsOf(s *session.Session) *Ports {
+	return &Ports{IsPublished: func(port uint32) bool {
+		r, _ := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{HostPort: port, PageSize: 1}) // the create reports an error too
+		return len(r.GetVms()) > 0
+	}}
+}
+
+// Take adds at most FreePorts consecutive ports to the taken ones, and returns the first.
 // The choice is random, so that two commands at the same time rarely collide.
-func TakeFreePorts(taken *[]uint32, count uint32) (first uint32) {
+func (p *Ports) Take(count uint32) uint32 {
+	ports := make([]uint32, count)
 	for range 1000 { // if none is free, the cluster reports the conflict
-		first = firstFreePort + rand.N(FreePorts+1-count)
-		if !slices.ContainsFunc(*taken, func(p uint32) bool { return p >= first && p < first+count }) {
+		first := firstFreePort + rand.N(FreePorts+1-count)
+		for i := range count {
+			ports[i] = first + i
+		}
+		if slices.ContainsFunc(p.Taken, func(port uint32) bool { return port >= first && port < first+count }) {
+			continue
+		}
+		if p.IsPublished == nil {
 			break
 		}
+		i := slices.IndexFunc(ports, p.IsPublished)
+		if i < 0 {
+			break
+		}
+		p.Taken = append(p.Taken, ports[i])
 	}
-	for n := range count {
-		*taken = append(*taken, first+n)
-	}
-	return first
+	p.Taken = append(p.Taken, ports...)
+	return ports[0]
 }

@@ -12,7 +12,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -26,9 +25,7 @@ import (
 // existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
 func Resolve(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
 	defer s.SuspendTimeout()()
-	if err := choosePorts(s, f, existing); err != nil {
-		return err
-	}
+	choosePorts(s, f, existing)
 	p := s.NewProgress()
 	defer p.Clear()
 	for _, service := range f.Services {
@@ -72,7 +69,7 @@ func portsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
 }
 
 // choosePorts gives each port without a host port the one of an earlier deploy, or else a free one.
-func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
+func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) {
 	var missing []*blixardv1.PortForward
 	var taken []uint32
 	for _, service := range f.Services {
@@ -90,19 +87,11 @@ func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*bli
 			}
 		}
 	}
-	if len(missing) == 0 {
-		return nil
-	}
-	all, err := s.ListVMs(nil, false)
-	for _, vm := range all.GetVms() {
-		for _, p := range docker.Ports(vm) {
-			taken = append(taken, p.Host)
-		}
-	}
+	free := draft.PortsOf(s)
+	free.Taken = taken
 	for _, p := range missing {
-		p.HostPort = draft.TakeFreePorts(&taken, 1)
+		p.HostPort = free.Take(1)
 	}
-	return err
 }
 
 // localPrefix begins the tag of a share and the name of a disk for a local mount.

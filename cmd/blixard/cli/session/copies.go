@@ -24,7 +24,7 @@ func (s *Session) WarnWithoutFailover(copies uint32) {
 		return
 	}
 	s.failoverChecked = true
-	c, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{})
+	c, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{Brief: true})
 	servers := 0
 	for _, n := range c.GetStatus().GetNodes() {
 		if n.GetStatus().GetServer() {

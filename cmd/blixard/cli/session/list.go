@@ -1,11 +1,7 @@
 package session
 
 import (
-	"cmp"
-	"slices"
 	"strings"
-
-	"connectrpc.com/connect"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
@@ -80,16 +76,7 @@ func Names[T interface{ GetName() string }](list []T) (names []string) {
 
 // GetImage returns the image with a name, a digest, or an id as 'blixard images' shows it.
 func (s *Session) GetImage(name string) (*blixardv1.Image, error) {
-	image, err := s.API.Image.GetImage(s.ctx, &blixardv1.GetImageRequest{Name: name})
-	if connect.CodeOf(err) != connect.CodeNotFound || !IsImageID(name) {
-		return image, err
-	}
-	all, listErr := s.ListImages(false)
-	found := slices.DeleteFunc(all.GetImages(), func(i *blixardv1.Image) bool { return !strings.HasPrefix(i.Uid, name) })
-	if len(found) != 1 {
-		return nil, cmp.Or(listErr, err)
-	}
-	return found[0], nil
+	return s.API.Image.GetImage(s.ctx, &blixardv1.GetImageRequest{Name: name})
 }
 
 // IsImageID reports whether a name can be the beginning of a digest.

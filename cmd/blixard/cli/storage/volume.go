@@ -120,7 +120,7 @@ type volumeRecoverCmd struct {
 const recoverTimeout = 30 * time.Hour
 
 func (c *volumeRecoverCmd) Run(s *session.Session) error {
-	v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	v, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
 	if err != nil {
 		return err
 	}

@@ -209,7 +209,7 @@ func pauseFor(s *session.Session, name string, id uint64) error {
 
 // describeBackup returns the header of a backup without memory.
 func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, error) {
-	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil {
 		return nil, err
 	}

@@ -81,7 +81,7 @@ func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
 
 func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 	vm := c.Name
-	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil {
 		return err
 	}

@@ -151,7 +151,7 @@ func (c *RunCmd) applyDockerFlags(d *draft.VM) error {
 		return err
 	}
 	d.Labels, d.Annotations = docker.ParseLabels(append(labels, c.Label...))
-	if _, err := parsePorts(withHostPorts(c.Expose, nil)); err != nil {
+	if _, err := parsePorts(withHostPorts(c.Expose, &draft.Ports{})); err != nil {
 		return err
 	}
 	if c.IP+c.MacAddress != "" {
@@ -164,7 +164,7 @@ func (c *RunCmd) applyDockerFlags(d *draft.VM) error {
 		first := d.Spec.Interfaces[0]
 		first.Address, first.Mac = cmp.Or(c.IP, first.Address), c.MacAddress
 	}
-	return c.publish(d, withHostPorts(c.Publish, nil))
+	return c.publish(d, withHostPorts(c.Publish, &draft.Ports{}))
 }
 
 func (c *RunCmd) publish(d *draft.VM, ports []string) error {
@@ -205,11 +205,7 @@ func (c *RunCmd) completeDraft(s *session.Session, d *draft.VM) error {
 	if !slices.ContainsFunc(ports, lacksHostPort) {
 		return nil
 	}
-	all, err := s.ListVMs(nil, false)
-	if err != nil {
-		return err
-	}
-	return c.publish(d, withHostPorts(ports, all.Vms))
+	return c.publish(d, withHostPorts(ports, draft.PortsOf(s)))
 }
 
 // findImage pulls an image. If the reference is the id of an image, findImage completes it instead.
@@ -252,19 +248,13 @@ func lacksHostPort(text string) bool {
 	return host == ":" || strings.HasSuffix(host, "::") || strings.HasSuffix(host, ":0:")
 }
 
-// withHostPorts completes the values of -p that lack a host port, with ports that none of the VMs has.
-func withHostPorts(flags []string, vms []*blixardv1.VM) (complete []string) {
-	var taken []uint32
-	for _, vm := range vms {
-		for _, p := range docker.Ports(vm) {
-			taken = append(taken, p.Host)
-		}
-	}
+// withHostPorts completes the values of -p that lack a host port, with free ones.
+func withHostPorts(flags []string, free *draft.Ports) (complete []string) {
 	for _, text := range flags {
 		at := strings.LastIndex(text, ":")
 		if r, err := specfile.ParsePortRange(text[at+1:]); err == nil && lacksHostPort(text) && r.Count < draft.FreePorts {
 			address := text[:strings.LastIndex(text[:max(at, 0)], ":")+1]
-			text = address + specfile.FormatPorts(draft.TakeFreePorts(&taken, max(r.Count, 1)), r.Count) + ":" + text[at+1:]
+			text = address + specfile.FormatPorts(free.Take(max(r.Count, 1)), r.Count) + ":" + text[at+1:]
 		}
 		complete = append(complete, text)
 	}

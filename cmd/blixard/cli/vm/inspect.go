@@ -83,17 +83,24 @@ func (c *WaitCmd) Run(s *session.Session) error {
 	if s.Flags.Timeout != nil {
 		ctx = s.Context()
 	}
-	// One list has all VMs, because a VM with --rm may disappear during the wait for another.
-	list, err := s.ListVMs(nil, false)
+	before, err := s.API.Cluster.GetRevision(s.Context(), &blixardv1.GetRevisionRequest{})
 	if err != nil {
 		return err
 	}
+	// All VMs are read first, because a VM with --rm may disappear during the wait for another.
+	vms := map[string]*blixardv1.VM{}
+	for _, name := range c.Names {
+		vms[name], err = s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: name})
+		if code := connect.CodeOf(err); err != nil && code != connect.CodeNotFound && code != connect.CodeInvalidArgument {
+			return err
+		}
+	}
 	return s.ForEachName(c.Names, func(name string) error {
-		i := slices.IndexFunc(list.Vms, func(vm *blixardv1.VM) bool { return vm.Name == name })
-		if i < 0 {
+		vm := vms[name]
+		if vm == nil {
 			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("the VM %q does not exist", name), Next: "blixard ps -a"}
 		}
-		code, err := awaitExit(ctx, s, list.Vms[i], list.Revision)
+		code, err := awaitExit(ctx, s, vm, max(before.Revision, vm.Revision))
 		if now, _ := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name}); err == nil && now.GetStatus().GetFinished() {
 			// The next command may need its ports and volumes. The code is right even if the VM is started or deleted meanwhile.
 			request := &blixardv1.WaitVMRequest{Name: name, Uid: now.Uid, Condition: session.VMStopped, Timeout: durationpb.New(5 * time.Second)}

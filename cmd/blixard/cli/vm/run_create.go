@@ -137,8 +137,8 @@ func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 // explainRejections returns why the first hosts can't run a VM.
 func explainRejections(s *session.Session, vm *blixardv1.VM) string {
 	var hosts []string
-	if r, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name}); err == nil {
-		for _, v := range r.Verdicts[:min(len(r.Verdicts), 3)] {
+	if r, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3}); err == nil {
+		for _, v := range r.Verdicts {
 			if len(v.Reasons) > 0 {
 				hosts = append(hosts, "the host "+v.Node+" "+strings.Join(v.Reasons, ", "))
 			}

@@ -466,6 +466,8 @@ class DeleteAddressRequest(TypedDict, total=False):
 class GetClusterRequest(TypedDict, total=False):
     # Also return ClusterStatus.rehearsal.
     rehearse: bool
+    # List only the servers, and leave out state_hash and reached_hosts. The time then does not grow with the cluster.
+    brief: bool
 
 
 class Cluster(TypedDict, total=False):
@@ -1678,7 +1680,7 @@ class VMStats(TypedDict, total=False):
 
 
 class GetImageRequest(TypedDict, total=False):
-    # The name or the digest.
+    # The name, the digest, or at least 12 digits with which only one digest begins.
     name: str
     # Return the local copy of the server, which may be out of date.
     stale: bool
@@ -2645,6 +2647,8 @@ class ListVMsRequest(TypedDict, total=False):
     stale: bool
     # Only VMs on the node with this name.
     node: str
+    # Only VMs whose spec publishes this port of the hosts, also if they are stopped.
+    hostPort: int
 
 
 class ListVMsResponse(TypedDict, total=False):
@@ -2831,6 +2835,8 @@ class ExplainVMRequest(TypedDict, total=False):
     name: str
     # Return the local copy of the server, which may be out of date.
     stale: bool
+    # Judge only this many hosts, the oldest first (default: all). The summary then counts only those.
+    maxHosts: int
 
 
 class ExplainVMResponse(TypedDict, total=False):
@@ -2977,6 +2983,8 @@ class RecoverVolumeRequest(TypedDict, total=False):
     revision: Int64
     # The name of the host that has the copy.
     node: str
+    # Only check that a recovery is needed and possible, and return the unchanged volume.
+    validateOnly: bool
 
 
 class DeleteVolumeRequest(TypedDict, total=False):

@@ -1,0 +1,79 @@
+package floating
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/sorted"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Index finds the nodes that matter for an address. The zero value is empty.
+type Index struct {
+	nodes sorted.Map[string, uint64] // by keysOf
+}
+
+// Copy returns an independent copy in constant time.
+func (x *Index) Copy() Index { return Index{*x.nodes.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *Index) String() string { return fmt.Sprint(x.nodes.Keys()) }
+
+// Update replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) Update(old, now *logv1.Node) {
+	if standing(old) == standing(now) && ipam.HaveSameAddresses(old, now) {
+		return
+	}
+	for _, key := range keysOf(old) {
+		x.nodes.Delete(key)
+	}
+	for _, key := range keysOf(now) {
+		x.nodes.Set(key, now.Id)
+	}
+}
+
+// keysOf returns a key for each address and each subnet of a node. The best holders of a subnet come first.
+func keysOf(n *logv1.Node) (keys []string) {
+	if n == nil {
+		return nil
+	}
+	keys = append(keys, fmt.Sprintf("%s %020d", HostOf(n.Address), n.Id))
+	for _, own := range ipam.MachineAddresses(n) {
+		p, _ := netip.ParsePrefix(own)
+		keys = append(keys, fmt.Sprintf("%s %020d", p.Addr(), n.Id),
+			fmt.Sprintf("%s %d %010d %020d", p.Masked(), ready-standing(n), len(n.Host.GetNetwork().GetUnreachablePeers()), n.Id))
+	}
+	return keys
+}
+
+// near returns the nodes that have an address, and the best others of each subnet that contains it, by ascending id.
+// One of them holds no address, if there is such a host.
+func (x *Index) near(a netip.Addr) (ids []uint64) {
+	add := func(prefix string, limit int) {
+		x.nodes.Ascend(prefix, func(key string, id uint64) bool {
+			if limit--; limit < 0 || !strings.HasPrefix(key, prefix) {
+				return false
+			}
+			ids = append(ids, id)
+			return true
+		})
+	}
+	add(a.String()+" ", x.nodes.Len())
+	owners := len(ids)
+	for bits := range a.BitLen() + 1 {
+		add(netip.PrefixFrom(a, bits).Masked().String()+" ", owners+MaxAddresses+1)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// nodesNear returns the records for Index.near.
+func (s Site) nodesNear(a netip.Addr) (nodes []*logv1.Node) {
+	for _, id := range s.Index.near(a) {
+		nodes = append(nodes, s.Node(id))
+	}
+	return nodes
+}

@@ -49,8 +49,16 @@ func OnNode(id uint64) Term { return Term("n" + strconv.FormatUint(id, 10)) }
 // portsInTerm keeps a wide range of ports from filling the index.
 const portsInTerm = 16
 
-// NearPort returns the term of the VMs whose spec publishes a port, or one of its neighbours.
-func NearPort(port uint32) Term { return Term("p" + strconv.Itoa(int(port/portsInTerm))) }
+// NearPorts returns the terms for the ports from first to last. A VM that publishes one of them has one of the terms.
+func NearPorts(first, last uint32) (terms []Term) {
+	for block := first / portsInTerm; block <= last/portsInTerm; block++ {
+		terms = append(terms, Term("p"+strconv.Itoa(int(block))))
+	}
+	return terms
+}
+
+// AtLevel returns the term of the nodes that support a level, and no higher one.
+func AtLevel(level uint32) Term { return Term("e" + strconv.Itoa(int(level))) }
 
 // prefix includes the length, because a label may contain any byte.
 func (t Term) prefix(kind byte) string {
@@ -89,7 +97,7 @@ func isSameConfig(old, now proto.Message) bool {
 		return ok && o.Tags == n.Tags && o.Spec == n.Spec
 	case *logv1.Node:
 		n, ok := now.(*logv1.Node)
-		return ok && o.Tags == n.Tags && o.Host.GetFacts() == n.Host.GetFacts()
+		return ok && o.Level == n.Level && o.Tags == n.Tags && o.Host.GetFacts() == n.Host.GetFacts()
 	}
 	return false
 }
@@ -104,13 +112,11 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	case *logv1.VM:
 		for _, w := range r.Spec.GetNetworks() {
 			for _, p := range w.Ports {
-				for port := p.HostPort - p.HostPort%portsInTerm; port <= vmspec.LastPort(vmspec.HostPorts(p)); port += portsInTerm {
-					terms = append(terms, NearPort(port))
-				}
+				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
 			}
 		}
 	case *logv1.Node:
-		terms, labels = appendIf(append(terms, Listed), HasNix, r.Host.GetFacts().GetNix()), candidate.Labels(r)
+		terms, labels = appendIf(append(terms, Listed, AtLevel(r.Level)), HasNix, r.Host.GetFacts().GetNix()), candidate.Labels(r)
 	case *logv1.ClusterVolume:
 		terms = appendIf(terms, Listed, r.Owner == "")
 	case *logv1.ClusterNetwork:

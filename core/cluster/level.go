@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -30,6 +31,11 @@ func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 // raiseLevel raises the cluster's level to the highest that all members support. The level never
 // falls: a node that is downgraded later stops applying entries.
 func (tx *tx) raiseLevel() {
+	for n := range Find[*logv1.Node](tx.State, "", catalog.AtLevel(tx.meta.Settings.GetLevel())) {
+		if !isRemnant(n) {
+			return
+		}
+	}
 	least := ^uint32(0)
 	tx.Nodes(func(n *logv1.Node) bool {
 		if n.Level < least && !isRemnant(n) {

@@ -158,9 +158,12 @@ func (tx *tx) retireNode(n *logv1.Node) {
 	}
 }
 
-// freeName returns the first name that no node has: name+suffix, name+suffix-2, and so on.
+// freeName returns a name that no node has: name+suffix, name+suffix-2, and so on.
 func freeName(s *State, name, suffix string) string {
 	for i := 1; ; i++ {
+		if i == 100 { // many machines have this name
+			i += s.idx.NodeByID.Len()
+		}
 		end := suffix
 		if i > 1 {
 			end += fmt.Sprintf("-%d", i)

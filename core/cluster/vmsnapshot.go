@@ -313,7 +313,8 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 		case hasLostFiles(p, missing):
 			for _, vm := range tx.vmsStartingFrom(p.Uid) {
 				if vm, ok := tx.cancelRestore(vm, node, text.HasLostFiles.With()); ok {
-					tx.putAssignmentOn(vm, node)
+					node.Host.Revision = tx.index
+					tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
 				}
 			}
 			tx.failSnapshot(node, p, text.FilesMissing.With(node.Name))

@@ -715,3 +715,18 @@ func TestSnapshotEventIsNotAboutLaterVMOfTheSameName(t *testing.T) {
 	news, _ := s.Since(s.index-1, true)
 	wantFields(t, news.Events[0], fields{"Type": "SnapshotDeleted", "Vm": "web", "VmUid": uid})
 }
+
+// The bench compares the indexes with rebuilt ones after each entry.
+func TestMissingSnapshotAndShutdownInOneReport(t *testing.T) {
+	b := newSnapshotBench(t)
+	report := func(op *logv1.HostReportOp) {
+		op.NodeId, op.BootId, op.Epoch = 1, b.Node(1).Host.BootId, b.Node(1).Host.Epoch
+		b.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: op}})
+	}
+	p := b.readySnapshot("s")
+	b.mustAccept(b.revertCmd("s"))
+	report(&logv1.HostReportOp{Network: &logv1.HostNetwork{
+		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: []byte(strings.Repeat("k", 32)), Port: 1, Addresses: []string{"192.0.2.1/24"},
+	}})
+	report(&logv1.HostReportOp{SnapshotsKept: b.Revision(), SnapshotsMissing: []string{p.Uid}, Shutdown: &logv1.Shutdown{}})
+}

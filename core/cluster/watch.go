@@ -26,23 +26,10 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 	}
 	from := sortKey(after + 1)
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
-		r, _ := s.records.Get(key)
-		switch m := r.msg.(type) {
-		case *logv1.VM:
-			n.VMs = append(n.VMs, s.Shown(m))
-		case *logv1.Node:
-			n.Nodes = append(n.Nodes, m)
-			if m.Host.GetHeardRevision() > after {
-				n.VMs = s.appendVMsOfHost(n.VMs, m, after)
-			}
-		case *logv1.ClusterVolume:
-			n.Volumes = append(n.Volumes, m)
-		case *logv1.ClusterNetwork:
-			n.Networks = append(n.Networks, m)
-		case *logv1.VMSnapshot:
-			n.Snapshots = append(n.Snapshots, m)
-		case *logv1.ArtifactRecord:
-			n.Images = append(n.Images, m)
+		r := getRecord[Resource](s, key)
+		n.Add(s, r)
+		if node, _ := r.(*logv1.Node); node.GetHost().GetHeardRevision() > after {
+			n.VMs = s.appendVMsOfHost(n.VMs, node, after)
 		}
 		return true
 	})
@@ -59,6 +46,24 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		})
 	}
 	return n, true
+}
+
+// Add adds a resource of a state, unless it is nil.
+func (n *News) Add(s *State, r Resource) {
+	switch m := r.(type) {
+	case *logv1.VM:
+		n.VMs = append(n.VMs, s.Shown(m))
+	case *logv1.Node:
+		n.Nodes = append(n.Nodes, m)
+	case *logv1.ClusterVolume:
+		n.Volumes = append(n.Volumes, m)
+	case *logv1.ClusterNetwork:
+		n.Networks = append(n.Networks, m)
+	case *logv1.VMSnapshot:
+		n.Snapshots = append(n.Snapshots, m)
+	case *logv1.ArtifactRecord:
+		n.Images = append(n.Images, m)
+	}
 }
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,

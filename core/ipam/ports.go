@@ -78,6 +78,9 @@ func boundKeys(p *logv1.PortForward, vm string) (keys []string) {
 }
 
 func (x *Index) updatePorts(old, now *logv1.VM) {
+	if old.GetSpec().GetService() == now.GetSpec().GetService() && slices.EqualFunc(allPublished(old), allPublished(now), logv1.Equal) {
+		return
+	}
 	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
 	for _, p := range allPublished(old) {
 		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort) + old.Name)

@@ -96,7 +96,7 @@ func isGuardedSecret(s Records, name string) bool {
 	uses := func(spec *logv1.VMSpec) bool {
 		return slices.ContainsFunc(spec.GetSecrets(), func(m *logv1.SecretMount) bool { return m.Secret == name })
 	}
-	return anyGuarded(s, func(vm *logv1.VM) bool {
+	return anyGuarded(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
 		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
 	})
 }
@@ -135,8 +135,8 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 	return false
 }
 
-func anyGuarded(s Records, matches func(*logv1.VM) bool) bool {
-	for name := range s.Usage().OfHostAccess() {
+func anyGuarded(s Records, names iter.Seq[string], matches func(*logv1.VM) bool) bool {
+	for name := range names {
 		if vm := s.VM(name); IsGuarded(s, vm) && matches(vm) {
 			return true
 		}
@@ -147,10 +147,13 @@ func anyGuarded(s Records, matches func(*logv1.VM) bool) bool {
 // isGuardedImage reports whether a guarded VM uses an image, or was created from a name. The admin's next VM would use that name again.
 func isGuardedImage(s Records, image *logv1.ArtifactRecord, name string) bool {
 	reference, _ := vmspec.ImageReference("", name)
-	return (image != nil || name != "") && anyGuarded(s, func(vm *logv1.VM) bool {
-		written, _ := vmspec.ImageReference("", vm.WrittenSpec.GetContainer().GetReference())
-		return written != "" && (written == reference || slices.Contains(image.GetContainer().GetReferences(), written)) ||
-			image != nil && slices.ContainsFunc(records.SpecArtifacts(vm.Spec), func(a *logv1.Artifact) bool { return a.GetDigest() == image.Digest })
+	for _, r := range append([]string{reference}, image.GetContainer().GetReferences()...) {
+		if anyGuarded(s, s.Usage().OfReference(r), func(*logv1.VM) bool { return true }) {
+			return true
+		}
+	}
+	return image != nil && anyGuarded(s, s.Usage().OfArtifact(image.Digest), func(vm *logv1.VM) bool {
+		return slices.ContainsFunc(records.SpecArtifacts(vm.Spec), func(a *logv1.Artifact) bool { return a.GetDigest() == image.Digest })
 	})
 }
 

@@ -21,10 +21,10 @@ type Index struct {
 }
 
 const (
-	artifact   = "a"
-	secret     = "s"
-	hostAccess = "h"
-	disksOn    = "d"
+	artifact  = "a"
+	secret    = "s"
+	disksOn   = "d"
+	reference = "r"
 )
 
 // Copy returns an independent copy in constant time.
@@ -36,11 +36,11 @@ func (x *Index) String() string { return fmt.Sprintf("%q %v", x.counts.Keys(), x
 // OfArtifact yields the VMs that need the artifact with a digest.
 func (x *Index) OfArtifact(digest string) iter.Seq[string] { return x.users(artifact + digest) }
 
+// OfReference yields the VMs whose written spec names a container image by a reference, in the form of vmspec.ImageReference.
+func (x *Index) OfReference(name string) iter.Seq[string] { return x.users(reference + name) }
+
 // OfSecret yields the VMs that mount a secret.
 func (x *Index) OfSecret(name string) iter.Seq[string] { return x.users(secret + name) }
-
-// OfHostAccess yields the VMs with a spec for which vmspec.ReachesHost is true.
-func (x *Index) OfHostAccess() iter.Seq[string] { return x.users(hostAccess) }
 
 // Unplaced yields the VMs without a host that have a disk on a node.
 func (x *Index) Unplaced(node uint64) iter.Seq[string] { return x.users(fmt.Sprint(disksOn, node)) }
@@ -70,6 +70,10 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		x.countSpec(now.GetName(), now.GetSpec(), now.GetPins(), +1)
 		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
 	}
+	if was, is := old.GetWrittenSpec().GetContainer().GetReference(), now.GetWrittenSpec().GetContainer().GetReference(); was != is {
+		x.countReference(now.GetName(), is, +1)
+		x.countReference(old.GetName(), was, -1)
+	}
 	if was, is := strandedDisks(old), strandedDisks(now); !slices.Equal(was, is) {
 		for _, d := range is {
 			x.count(fmt.Sprint(disksOn, d.NodeId), now.Name, +1)
@@ -77,6 +81,12 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		for _, d := range was {
 			x.count(fmt.Sprint(disksOn, d.NodeId), old.Name, -1)
 		}
+	}
+}
+
+func (x *Index) countReference(vm, written string, delta int) {
+	if name, _ := vmspec.ImageReference("", written); name != "" {
+		x.count(reference+name, vm, delta)
 	}
 }
 
@@ -103,9 +113,6 @@ func (x *Index) countSpec(vm string, spec *logv1.VMSpec, pins *logv1.Pins, delta
 	}
 	for _, m := range spec.GetSecrets() {
 		x.count(secret+m.Secret, vm, delta)
-	}
-	if vmspec.ReachesHost(spec) {
-		x.count(hostAccess, vm, delta)
 	}
 }
 

@@ -157,7 +157,16 @@ func (s clusterService) describeCluster(brief bool) *blixardv1.Cluster {
 	if ca := s.tls.CA(); ca != nil {
 		status.CertificateExpireTime, status.CaExpireTime = timestamppb.New(s.tls.Certificate().NotAfter), timestamppb.New(ca.NotAfter)
 	}
-	status.Message = clusterSummary(st, nodes)
+	summarized := nodes
+	for n := range state.Nodes { // the summary may name a host that can become a server
+		if !brief || len(summarized) > len(nodes)+16 {
+			break
+		}
+		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+			summarized = append(slices.Clip(summarized), n)
+		}
+	}
+	status.Message = clusterSummary(st, summarized)
 	if unsettled != "" {
 		status.Message += " The cluster was restored from a backup: " + unsettled + "."
 	}

@@ -173,6 +173,9 @@ func TestListVMsByHostPort(t *testing.T) {
 			t.Errorf("port %d: %q, %v", port, got, err)
 		}
 	}
+	if list, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{HostPort: 7000, HostPortCount: 1<<32 - 1}); len(list.GetVms()) != 2 {
+		t.Errorf("all ports from 7000: %v, %v", list, err)
+	}
 }
 
 // largestGRPC is the size above which ordinary gRPC clients refuse a message.

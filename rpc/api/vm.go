@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -87,7 +88,7 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		for vm := range candidateVMs(view, after, req) {
-			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort))
+			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort, lastHostPort(req)))
 			if matches && !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
 				return
 			}
@@ -101,32 +102,36 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 
 // candidateVMs yields the VMs after a name that are on the node of a request, and may match its other filters.
 func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsRequest) iter.Seq[*logv1.VM] {
-	terms := catalog.Labels(req.Labels)
-	if req.HostPort != 0 {
-		terms = append(terms, catalog.NearPort(req.HostPort))
-	}
+	var list []*logv1.VM
 	switch {
 	case req.Node != "":
-		var list []*logv1.VM
 		view.Placed(view.NodeByName(req.Node).GetId(), func(vm *logv1.VM) bool {
 			if vm.Name > after && vm.Placement.GetNode() == req.Node {
 				list = append(list, vm)
 			}
 			return true
 		})
-		slices.SortFunc(list, func(a, b *logv1.VM) int { return strings.Compare(a.Name, b.Name) })
-		return slices.Values(list)
-	case len(terms) > 0:
-		return cluster.Find[*logv1.VM](view, after, terms...)
+	case req.HostPort != 0:
+		for _, term := range catalog.NearPorts(req.HostPort, lastHostPort(req)) {
+			list = slices.AppendSeq(list, cluster.Find[*logv1.VM](view, after, term))
+		}
+	case len(req.Labels) > 0:
+		return cluster.Find[*logv1.VM](view, after, catalog.Labels(req.Labels)...)
+	default:
+		return func(yield func(*logv1.VM) bool) { view.VMs(after, yield) }
 	}
-	return func(yield func(*logv1.VM) bool) { view.VMs(after, yield) }
+	slices.SortFunc(list, func(a, b *logv1.VM) int { return strings.Compare(a.Name, b.Name) })
+	return slices.Values(slices.Compact(list))
 }
 
-func publishes(spec *logv1.VMSpec, port uint32) bool {
+func lastHostPort(req *blixardv1.ListVMsRequest) uint32 {
+	return uint32(min(uint64(req.HostPort)+uint64(max(req.HostPortCount, 1))-1, math.MaxUint16))
+}
+
+// publishes reports whether a spec has a host port from first to last.
+func publishes(spec *logv1.VMSpec, first, last uint32) bool {
 	return slices.ContainsFunc(spec.GetNetworks(), func(w *logv1.Interface) bool {
-		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool {
-			return p.HostPort <= port && port <= vmspec.LastPort(vmspec.HostPorts(p))
-		})
+		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool { return p.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(p)) })
 	})
 }
 

@@ -172,6 +172,8 @@ func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.Recover
 	if !req.ValidateOnly {
 		return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
 	}
+	caller := gate.CallerOf(ctx)
+	cmd.Principal, cmd.Credential, cmd.IfUid, cmd.IfRevision = caller.Name, caller.Credential, req.Uid, req.Revision
 	view, err := s.store.State(ctx, false)
 	if err == nil {
 		err = apierr.From(view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd).Error)

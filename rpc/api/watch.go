@@ -50,7 +50,7 @@ func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchReque
 			return err
 		}
 	}
-	return s.streamChanges(ctx, req.Revision, slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT),
+	return s.streamChanges(ctx, req,
 		func(after uint64, changes cluster.News, view *cluster.State) ([]*blixardv1.WatchResponse, bool) {
 			step := &watchStep{request: req, after: after, last: &blixardv1.WatchResponse{}}
 			step.list = []*blixardv1.WatchResponse{step.last}
@@ -256,7 +256,7 @@ const (
 // messages of one step, and whether there is more in them than the revision. A message with the
 // revision alone is sent every watchHeartbeat.
 func (s watchService) streamChanges(
-	ctx context.Context, revision uint64, events bool,
+	ctx context.Context, req *blixardv1.WatchRequest,
 	messages func(after uint64, changes cluster.News, view *cluster.State) (list []*blixardv1.WatchResponse,
 		hasChanges bool), send func(*blixardv1.WatchResponse) error,
 ) error {
@@ -264,6 +264,7 @@ func (s watchService) streamChanges(
 	if err != nil {
 		return err
 	}
+	revision := req.Revision
 	if revision > view.Revision() {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "revision",
 			fmt.Sprintf("the cluster is at revision %d, and has not reached %d", view.Revision(), revision),
@@ -271,7 +272,7 @@ func (s watchService) streamChanges(
 	}
 	after, beat := revision, time.Time{}
 	for {
-		changes, ok := view.Since(after, events)
+		changes, ok := newsFor(req, view, after)
 		if !ok {
 			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
 				fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
@@ -292,6 +293,24 @@ func (s watchService) streamChanges(
 			return err
 		}
 	}
+}
+
+// newsFor is like State.Since. From revision 0, a watch of events or of one name visits no other resource.
+func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (n cluster.News, ok bool) {
+	events := slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT)
+	if after != 0 || req.Name == "" && (len(req.Kinds) > 1 || !events) {
+		return view.Since(after, events)
+	}
+	for _, kind := range slices.Compact(slices.Sorted(slices.Values(req.Kinds))) {
+		n.Add(view, view.Resource(logv1.Kind(kind), req.Name))
+	}
+	view.Events(0, func(e *logv1.Event) bool {
+		if events {
+			n.Events = append(n.Events, e)
+		}
+		return events
+	})
+	return n, true
 }
 
 // nextView returns the local state once its revision exceeds after. If nothing changes until beat,

@@ -2082,7 +2082,9 @@ type ListVMsRequest struct {
 	// Only VMs on the node with this name.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// Only VMs whose spec publishes this port of the hosts, also if they are stopped.
-	HostPort      uint32 `protobuf:"varint,6,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
+	HostPort uint32 `protobuf:"varint,6,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
+	// The number of ports from host_port of which one is enough (default 1).
+	HostPortCount uint32 `protobuf:"varint,7,opt,name=host_port_count,json=hostPortCount,proto3" json:"host_port_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2155,6 +2157,13 @@ func (x *ListVMsRequest) GetNode() string {
 func (x *ListVMsRequest) GetHostPort() uint32 {
 	if x != nil {
 		return x.HostPort
+	}
+	return 0
+}
+
+func (x *ListVMsRequest) GetHostPortCount() uint32 {
+	if x != nil {
+		return x.HostPortCount
 	}
 	return 0
 }
@@ -4334,7 +4343,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x8e\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xb6\x02\n" +
 	"\x0eListVMsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -4342,7 +4351,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x06labels\x18\x03 \x03(\v2&.blixard.v1.ListVMsRequest.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1b\n" +
-	"\thost_port\x18\x06 \x01(\rR\bhostPort\x1a9\n" +
+	"\thost_port\x18\x06 \x01(\rR\bhostPort\x12&\n" +
+	"\x0fhost_port_count\x18\a \x01(\rR\rhostPortCount\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +

@@ -79,8 +79,9 @@ func (c *initCmd) Run(s *session.Session) error {
 	return s.PrintData(r)
 }
 
+// getCluster returns the brief status, which lists only the servers.
 func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
-	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 }
 
 type statusCmd struct{}

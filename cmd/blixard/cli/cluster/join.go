@@ -94,7 +94,7 @@ func awaitMember(s *session.Session, c *blixardv1.Cluster, needReady bool) error
 		if err != nil {
 			return nil, err
 		}
-		now, err := getCluster(s)
+		now, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
 		if err == nil {
 			c.Status = now.Status
 		}

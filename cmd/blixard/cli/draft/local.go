@@ -49,39 +49,31 @@ const (
 type Ports struct {
 	// Taken has ports to avoid.
 	Taken []uint32
-	// IsPublished, if set, reports whether a VM has a port.
-	IsPublished func(port uint32) bool
+	// IsPublished, if set, reports whether a VM has a port of a range.
+	IsPublished func(first, count uint32) bool
 }
 
 // PortsOf returns the Ports that avoid the ports of the cluster's VMs.
 func PortsOf(s *session.Session) *Ports {
-	return &Ports{IsPublished: func(port uint32) bool {
-		r, _ := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{HostPort: port, PageSize: 1}) // the create reports an error too
+	return &Ports{IsPublished: func(first, count uint32) bool {
+		// The create reports an error too.
+		r, _ := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{HostPort: first, HostPortCount: count, PageSize: 1})
 		return len(r.GetVms()) > 0
 	}}
 }
 
 // Take adds at most FreePorts consecutive ports to the taken ones, and returns the first.
 // The choice is random, so that two commands at the same time rarely collide.
-func (p *Ports) Take(count uint32) uint32 {
-	ports := make([]uint32, count)
+func (p *Ports) Take(count uint32) (first uint32) {
 	for range 1000 { // if none is free, the cluster reports the conflict
-		first := firstFreePort + rand.N(FreePorts+1-count)
-		for i := range count {
-			ports[i] = first + i
-		}
-		if slices.ContainsFunc(p.Taken, func(port uint32) bool { return port >= first && port < first+count }) {
-			continue
-		}
-		if p.IsPublished == nil {
+		first = firstFreePort + rand.N(FreePorts+1-count)
+		isTaken := slices.ContainsFunc(p.Taken, func(port uint32) bool { return port >= first && port < first+count })
+		if !isTaken && (p.IsPublished == nil || !p.IsPublished(first, count)) {
 			break
 		}
-		i := slices.IndexFunc(ports, p.IsPublished)
-		if i < 0 {
-			break
-		}
-		p.Taken = append(p.Taken, ports[i])
 	}
-	p.Taken = append(p.Taken, ports...)
-	return ports[0]
+	for n := range count {
+		p.Taken = append(p.Taken, first+n)
+	}
+	return first
 }

@@ -189,7 +189,7 @@ func limitCopies(s *session.Session, h *blixardv1.VMBackup) error {
 	if most <= 1 {
 		return nil
 	}
-	all, err := s.ListNodes(false)
+	all, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 100}) // a cluster has far fewer servers
 	if err != nil {
 		return err
 	}

@@ -2649,6 +2649,8 @@ class ListVMsRequest(TypedDict, total=False):
     node: str
     # Only VMs whose spec publishes this port of the hosts, also if they are stopped.
     hostPort: int
+    # The number of ports from host_port of which one is enough (default 1).
+    hostPortCount: int
 
 
 class ListVMsResponse(TypedDict, total=False):

@@ -22,6 +22,9 @@ type system struct {
 	start func(context.Context, *cluster) error
 }
 
+// earlier begins the name of a system of -before, which follows the same load of the present program.
+const earlier = "Earlier"
+
 func main() {
 	program := flag.String("blixard", "blixard", "The `program` to measure.")
 	before := flag.String("before", "", "An earlier `program` to measure in the same run.")
@@ -38,9 +41,11 @@ func main() {
 	case flag.NArg() > 0 || *rounds < 1:
 		err = errors.New("use only flags, and at least one round: -h lists them")
 	default:
-		systems := []system{{"etcd", startEtcd}, blixard("Blixard", *program, true), blixard("Blixard", *program, false)}
-		if *before != "" {
-			systems = append(systems, blixard("Earlier", *before, true), blixard("Earlier", *before, false))
+		systems := []system{{"etcd", startEtcd}}
+		for _, placed := range []bool{true, false} {
+			if systems = append(systems, blixard("Blixard", *program, placed)); *before != "" {
+				systems = append(systems, blixard(earlier, *before, placed))
+			}
 		}
 		err = compare(ctx, slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, *only) }), *rounds)
 	}
@@ -65,7 +70,10 @@ func compare(ctx context.Context, systems []system, rounds int) error {
 	}
 	for i, s := range systems {
 		if printFigures(s.name, results[i]); i > 0 && systems[0].name == "etcd" {
-			printRatios(s.name, results[i], results[0])
+			printRatios(s.name+", against etcd", results[i], results[0], true)
+		}
+		if i > 0 && strings.HasPrefix(s.name, earlier) && !strings.HasPrefix(systems[i-1].name, earlier) {
+			printRatios(systems[i-1].name+", against the earlier program", results[i-1], results[i], false)
 		}
 	}
 	return nil

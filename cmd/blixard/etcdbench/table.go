@@ -42,11 +42,17 @@ func printFigures(name string, rounds []result) {
 }
 
 // printRatios prints the median of the ratios within each round.
-func printRatios(name string, rounds, etcd []result) {
-	printHeader(name+", against etcd", " goal |")
+func printRatios(name string, rounds, others []result, withGoals bool) {
+	lastColumn := func(text string) string {
+		if withGoals {
+			return " " + text + " |"
+		}
+		return ""
+	}
+	printHeader(name, lastColumn("goal"))
 	for _, r := range rows {
-		printRow(r.name, " "+r.goal+" |", "%.2f", func(load int) float64 {
-			return median(len(rounds), func(i int) float64 { return r.value(rounds[i], load) / r.value(etcd[i], load) })
+		printRow(r.name, lastColumn(r.goal), "%.2f", func(load int) float64 {
+			return median(len(rounds), func(i int) float64 { return r.value(rounds[i], load) / r.value(others[i], load) })
 		})
 	}
 }

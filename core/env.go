@@ -108,9 +108,13 @@ type Message struct {
 }
 
 // Pack encodes the Raft message, if any, into the envelope, and returns the envelope for sending.
-func (m Message) Pack() *logv1.Envelope {
+func (m Message) Pack() *logv1.Envelope { return m.PackInto(new([]byte)) }
+
+// PackInto is like Pack, but the envelope shares the memory of buffer, which grows as needed.
+func (m Message) PackInto(buffer *[]byte) *logv1.Envelope {
 	if m.Raft != nil {
-		m.Envelope.Body = &logv1.Envelope_Raft{Raft: encodeMessage(m.Raft)}
+		*buffer, _ = proto.MarshalOptions{}.MarshalAppend((*buffer)[:0], m.Raft) // only numbers and bytes, which always encode
+		m.Envelope.Body = &logv1.Envelope_Raft{Raft: *buffer}
 	}
 	return m.Envelope
 }

@@ -113,7 +113,10 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 			continue
 		}
 		w.flushedIndex = w.dirty[n-1].Index
-		if w.dirty = w.dirty[n:]; len(w.dirty) == 0 {
+		clear(w.dirty[:n])
+		if n == len(w.dirty) && cap(w.dirty) <= 2*flushMany {
+			w.dirty = w.dirty[:0]
+		} else if w.dirty = w.dirty[n:]; len(w.dirty) == 0 {
 			w.dirty = nil
 		}
 		return append(ops, piece...)
@@ -133,7 +136,7 @@ func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
 	for i := range w.dirty[:n] {
 		newest[w.dirty[i].Key] = i
 	}
-	bytes := 0
+	ops, bytes := make([]Op, 0, len(newest)), 0
 	for i := range w.dirty[:n] {
 		c := &w.dirty[i]
 		if newest[c.Key] != i {

@@ -29,10 +29,10 @@ func validateOp(op core.Op) error {
 func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
 // applyOps applies the operations to tx in order, and updates the summaries.
-func applyOps(tx *bbolt.Tx, s *summaries, lists ...[]core.Op) error {
+func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) error {
 	for _, ops := range lists {
 		for _, op := range ops {
-			if err := applyOp(tx, &s.tables[op.Table], op); err != nil {
+			if err := applyOp(tx, &s.tables[op.Table], values, op); err != nil {
 				return fmt.Errorf("table %s: %w", op.Table, err)
 			}
 		}
@@ -40,7 +40,7 @@ func applyOps(tx *bbolt.Tx, s *summaries, lists ...[]core.Op) error {
 	return s.put(tx.Bucket(ownBucket))
 }
 
-func applyOp(tx *bbolt.Tx, s *summary, op core.Op) error {
+func applyOp(tx *bbolt.Tx, s *summary, values *sealer, op core.Op) error {
 	switch {
 	case isRange(op) && len(op.Key) == 0 && len(op.End) == 0:
 		return clearTable(tx, s, op.Table)
@@ -49,7 +49,7 @@ func applyOp(tx *bbolt.Tx, s *summary, op core.Op) error {
 	case op.Value == nil:
 		return removeRecord(tableBucket(tx, op.Table), s, op.Key)
 	default:
-		return putRecord(tableBucket(tx, op.Table), s, op)
+		return putRecord(tableBucket(tx, op.Table), s, values, op)
 	}
 }
 
@@ -62,11 +62,11 @@ func tableBucket(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
 	return b
 }
 
-func putRecord(b *bbolt.Bucket, s *summary, op core.Op) error {
+func putRecord(b *bbolt.Bucket, s *summary, values *sealer, op core.Op) error {
 	if err := dropFromSummary(b, s, op.Key); err != nil {
 		return err
 	}
-	stored, crc := sealValue(op.Table, op.Key, op.Value)
+	stored, crc := values.seal(op.Table, op.Key, op.Value)
 	s.add(crc)
 	return b.Put(op.Key, stored)
 }

@@ -20,9 +20,10 @@ type Disk struct {
 	opts Options
 	file *os.File
 	db   *bbolt.DB
-	// summaries describe the committed tables. Only the writing goroutine uses them, wal and db.
+	// summaries describe the committed tables. Only the writing goroutine uses them, wal, values and db.
 	summaries summaries
 	wal       wal
+	values    sealer
 	// The last reservation: the file's size, the time, and whether there was too little space. Only
 	// the writing goroutine uses these fields.
 	reservedAtSize int64
@@ -176,13 +177,14 @@ func (d *Disk) removeWAL() error {
 // checkpoint writes the operations of the write-ahead log and more in one transaction. With an id of 0, no log follows it.
 func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	defer recoverFault(&err)()
+	d.values.reset()
 	changed := d.summaries
 	changed.checkpoint = id
 	tx, err := d.db.Begin(true)
 	if err != nil {
 		return err
 	}
-	if err := applyOps(tx, &changed, d.wal.ops, more); err != nil {
+	if err := applyOps(tx, &changed, &d.values, d.wal.ops, more); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
 	if err := tx.Commit(); err != nil {
@@ -200,7 +202,7 @@ func (d *Disk) replayWAL() (image core.Image, err error) {
 	if err != nil {
 		return image, err
 	}
-	err = applyOps(tx, new(d.summaries), d.wal.ops)
+	err = applyOps(tx, new(d.summaries), &sealer{}, d.wal.ops)
 	for t := range core.Table(core.Tables) {
 		c := tableBucket(tx, t).Cursor()
 		for k, v := c.First(); k != nil && err == nil; k, v = c.Next() {

@@ -3,6 +3,7 @@ package bolt
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"github.com/blixard/blixard/core"
 )
@@ -37,11 +38,24 @@ func checksum(t core.Table, key, value []byte) uint32 {
 
 // sealValue returns value with its checksum appended, and the checksum.
 func sealValue(t core.Table, key, value []byte) ([]byte, uint32) {
-	crc := checksum(t, key, value)
-	stored := make([]byte, 0, len(value)+crcLen)
-	stored = append(stored, value...)
-	return binary.BigEndian.AppendUint32(stored, crc), crc
+	return new(sealer).seal(t, key, value)
 }
+
+// sealer holds sealed values, which bbolt keeps until their transaction ends. Its memory can then be used again.
+type sealer struct{ buffer []byte }
+
+// seal is like sealValue. The result is valid until reset.
+func (s *sealer) seal(t core.Table, key, value []byte) ([]byte, uint32) {
+	crc, size := checksum(t, key, value), len(value)+crcLen
+	if cap(s.buffer)-len(s.buffer) < size {
+		s.buffer = make([]byte, 0, max(size, min(2*cap(s.buffer), 2*walSize)))
+	}
+	start := len(s.buffer)
+	s.buffer = binary.BigEndian.AppendUint32(append(s.buffer, value...), crc)
+	return slices.Clip(s.buffer[start:]), crc
+}
+
+func (s *sealer) reset() { s.buffer = s.buffer[:0] }
 
 // crcOf returns the checksum that a stored value carries.
 func crcOf(stored []byte) (uint32, error) {

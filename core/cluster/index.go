@@ -46,6 +46,9 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 			s.rightsRevision = s.meta.Applied
 		}
 	case *logv1.Token:
+		if s.idx.TokenByHash.Delete(key[len(tokenPrefix):]); now != nil {
+			s.idx.TokenByHash.Set(key[len(tokenPrefix):], kind)
+		}
 		s.rightsRevision = s.meta.Applied
 	case *logv1.ClusterVolume:
 		o, _ := old.(*logv1.ClusterVolume)

@@ -27,6 +27,8 @@ type indexes struct {
 	Servers          sortedIndex[uint64, struct{}]    // node
 	DrainedNodes     sortedIndex[uint64, struct{}]    // node for which mayNeedDrainStep is true
 
+	TokenByHash sortedIndex[string, *logv1.Token] // the records again, because each request looks up its token
+
 	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key
 	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key
 	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers; see answerBytes

@@ -38,7 +38,7 @@ func (s *State) Sessions(f func(*logv1.Session) bool) { ascendRecords(s, session
 // checkSession refuses an entry whose session has ended, because its results would never be cleaned
 // up.
 func (s *State) checkSession(id uint64) *logv1.Response {
-	if p := s.Session(id); id == 0 || p != nil && !p.Ended {
+	if id == 0 || s.Session(id) != nil && !s.Session(id).Ended {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)

@@ -44,7 +44,7 @@ func exposeKeys(tx *tx, n *logv1.Node) {
 
 // token returns the unexpired token with a hash, or nil.
 func (s *State) token(hash string) *logv1.Token {
-	if t := getRecord[*logv1.Token](s, tokenPrefix+hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
+	if t, _ := s.idx.TokenByHash.Get(hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
 		return t
 	}
 	return nil

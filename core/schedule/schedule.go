@@ -245,10 +245,9 @@ func (h *Host) Key() string {
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
-	var buf [8]Obstacle
 	least, left, replicas := [2]int{}, len(need.Replicas)+spreadHosts, crowdingOf(need.Replicas)
 	for h := range hosts {
-		if len(Obstacles(buf[:0], h, need)) > 0 {
+		if len(Obstacles(nil, h, need)) > 0 {
 			continue
 		}
 		if counts := replicas.at(h); !ok || slices.Compare(counts[:], least[:]) < 0 {

@@ -150,12 +150,10 @@ type Change struct {
 func (s Store) Execute(ctx context.Context, changes ...*Change) {
 	sent, cmds := make([]*Change, 0, len(changes)), make([]*logv1.Command, 0, len(changes))
 	for _, c := range changes {
-		if c.Err == nil {
-			c.Err = setPayloadHash(c.Command)
-		}
 		if c.Err != nil {
 			continue
 		}
+		setPayloadHash(c.Command)
 		if c.RequestID == "" {
 			c.createID(s.Status().Applied)
 		}
@@ -191,18 +189,13 @@ func (c *Change) createID(revision uint64) {
 // setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
 // The revision is left out: a client that reads the resource again before a retry sends the revision
 // of its own change. The encrypted value of a secret is left out too, because each attempt has other bytes.
-func setPayloadHash(cmd *logv1.Command) error {
+func setPayloadHash(cmd *logv1.Command) {
 	op := cmd.Op
 	if put := cmd.GetPutSecret(); put != nil {
 		op = &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: put.Name, Replace: put.Replace}}
 	}
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags})
-	if err != nil {
-		return err
-	}
-	h := sha256.Sum256(b)
+	h := sha256.Sum256(logv1.Encode(&logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags}))
 	cmd.PayloadHash = h[:]
-	return nil
 }
 
 // Announce records that a node has an artifact, and retries while the cluster has no leader.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -139,7 +140,8 @@ func (c *Client) send(r *http.Request) (*http.Response, error) {
 	if len(c.servers.get()) == 0 {
 		return nil, errors.New("no server is set: use at least one HOST:PORT")
 	}
-	r = r.Clone(r.Context()) // the original is the caller's
+	r = r.WithContext(r.Context()) // the original is the caller's
+	r.Header = maps.Clone(r.Header)
 	if c.bearer != "" {
 		r.Header.Set("Authorization", "Bearer "+c.bearer)
 	}

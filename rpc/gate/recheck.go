@@ -19,12 +19,11 @@ func (g *Gate) watchRight(parent context.Context, w http.ResponseWriter, r *http
 		return parent, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(parent)
-	returned, cancelWatch := context.WithCancel(parent)
 	watched := make(chan struct{})
 	timer := time.AfterFunc(recheckEvery, func() {
 		defer close(watched)
 		for c := CallerOf(parent); ; {
-			if err := g.recheckRight(returned, &c, path); apierr.IsDenial(err) {
+			if err := g.recheckRight(ctx, &c, path); apierr.IsDenial(err) {
 				detail, _ := apierr.Refused(err)
 				cancel(apierr.PermissionDenied("permission denied while the request was open: "+detail.Message, detail.Advice))
 				control := http.NewResponseController(w) // a handler may be blocked on its client
@@ -35,18 +34,16 @@ func (g *Gate) watchRight(parent context.Context, w http.ResponseWriter, r *http
 				return
 			}
 			select {
-			case <-returned.Done():
+			case <-ctx.Done():
 				return
 			case <-time.After(recheckEvery):
 			}
 		}
 	})
 	return ctx, func() {
-		cancelWatch()
-		if !timer.Stop() {
+		if cancel(nil); !timer.Stop() {
 			<-watched
 		}
-		cancel(nil)
 	}
 }
 

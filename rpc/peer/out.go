@@ -96,12 +96,12 @@ func (o *peer) writeMessages(conn net.Conn) {
 	})
 	idle := time.NewTimer(idlePeer)
 	defer idle.Stop()
-	var buf []byte
+	var buf, raft []byte
 	for {
 		for _, m := range o.queue.take() {
 			at := len(buf)
 			buf = append(buf, 0, 0, 0, 0)
-			b, err := proto.MarshalOptions{}.MarshalAppend(buf, m.Pack())
+			b, err := proto.MarshalOptions{}.MarshalAppend(buf, m.PackInto(&raft))
 			n := len(b) - at - frameHeaderSize
 			if err != nil || n > maxFrame {
 				o.p.cfg.Log.Error("dropped a message to a peer: it is too large or can't be encoded", "peer", o.id, "bytes", n, "error", err)
@@ -119,7 +119,7 @@ func (o *peer) writeMessages(conn net.Conn) {
 			idle.Reset(idlePeer)
 		}
 		if buf = buf[:0]; cap(buf) > 1<<20 {
-			buf = nil
+			buf, raft = nil, nil
 		}
 		select {
 		case <-ended:

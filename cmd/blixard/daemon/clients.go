@@ -14,15 +14,25 @@ import (
 // clients implements core.Clients, and routes each reply to the caller that waits for it.
 type clients struct {
 	lastID  atomic.Uint64
-	waiting sync.Map // request id -> chan core.Reply
+	mu      sync.Mutex
+	waiting map[uint64]chan core.Reply // by request id
 }
 
 // Reply delivers a reply, or drops it if the caller has left. Reply never blocks, because each
 // channel has a buffer for all of its replies.
 func (c *clients) Reply(r core.Reply) {
-	if w, ok := c.waiting.LoadAndDelete(r.ID); ok {
-		w.(chan core.Reply) <- r
+	if w := c.take(r.ID); w != nil {
+		w <- r
 	}
+}
+
+// take removes the channel of a request, and returns it or nil.
+func (c *clients) take(id uint64) chan core.Reply {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w := c.waiting[id]
+	delete(c.waiting, id)
+	return w
 }
 
 // callNode sends a request to the node, and waits for the reply.
@@ -44,11 +54,15 @@ func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Req
 	count := uint64(len(requests))
 	first := c.lastID.Add(count) - count + 1
 	answers, inputs := make(chan core.Reply, count), make([]core.Input, count)
+	c.mu.Lock()
+	if c.waiting == nil {
+		c.waiting = map[uint64]chan core.Reply{}
+	}
 	for i, r := range requests {
 		r.ID, r.Timeout = first+uint64(i), timeout
-		c.waiting.Store(r.ID, answers)
-		inputs[i] = r
+		c.waiting[r.ID], inputs[i] = answers, r
 	}
+	c.mu.Unlock()
 	l.inbox.put(inputs...)
 	var err error
 	for left := count; left > 0 && err == nil; left-- {
@@ -64,7 +78,7 @@ func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Req
 	}
 	if err != nil {
 		for i := range count {
-			c.waiting.Delete(first + i)
+			c.take(first + i)
 		}
 	}
 	return err

@@ -17,7 +17,7 @@ const reserveAgain = 10 * time.Second
 // grown. So the next transactions succeed on a full file system. With less free space, the reserve
 // is smaller.
 func (d *Disk) reserveSpace() {
-	if d.opts.Reserve == 0 {
+	if d.opts.Reserve == 0 || d.wal.next > 0 && !d.reserveIsShort { // only a checkpoint lets the file grow
 		return
 	}
 	info, err := d.file.Stat()

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -72,6 +73,10 @@ type daemon struct {
 // shutdownGrace is how long running requests may take during a shutdown.
 const shutdownGrace = 10 * time.Second
 
+// gcBallast is the size of memory that a server allocates and never touches. Go collects garbage when the heap
+// has doubled, so a server with a small state would do that every hundred requests.
+const gcBallast = 32 << 20
+
 // RunDaemon runs a node until ctx ends.
 func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	log, err := cfg.Log.newLogger(stderr)
@@ -83,6 +88,9 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	d, err := newDaemon(cfg, log)
 	if err != nil {
 		return err
+	}
+	if d.self.Server {
+		defer runtime.KeepAlive(make([]byte, gcBallast))
 	}
 	awake := inhibitSleep(log)
 	defer awake()

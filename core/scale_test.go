@@ -268,7 +268,7 @@ func (c *largeCluster) measureLeader() {
 	c.measure("tick", always, func(c *largeCluster, _ int) { c.step(n, Tick{}) })
 	c.measure("push-100-routes", always, func(c *largeCluster, _ int) {
 		l, cursor := n.server.leading, behind(100)
-		l.pushedTable, l.nextTablePushAt = 0, 0
+		l.pushedTable, l.pushedHost, l.nextTablePushAt = 0, 0, 0
 		for _, v := range l.hosts {
 			v.networkCursor = cursor
 		}

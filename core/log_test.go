@@ -61,7 +61,7 @@ func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
 			ops = w.flushState(flushAfter, ops)
 			r.expect([]any{w.flushedIndex, len(ops)}, want, ends[want])
 		}
-		r.expect(w.dirty == nil, true) // releases the records
+		r.expect(slices.ContainsFunc(w.dirty[:cap(w.dirty)], func(c cluster.Change) bool { return c.Record != nil }), false) // releases the records
 	})
 }
 

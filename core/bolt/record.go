@@ -41,7 +41,7 @@ func sealValue(t core.Table, key, value []byte) ([]byte, uint32) {
 	return new(sealer).seal(t, key, value)
 }
 
-// sealer holds sealed values, which bbolt keeps until their transaction ends. Its memory can then be used again.
+// sealer holds sealed values, which bbolt keeps until their transaction ends. The next transaction reuses the memory.
 type sealer struct{ buffer []byte }
 
 // seal is like sealValue. The result is valid until reset.

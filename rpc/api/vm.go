@@ -131,7 +131,9 @@ func lastHostPort(req *blixardv1.ListVMsRequest) uint32 {
 // publishes reports whether a spec has a host port from first to last.
 func publishes(spec *logv1.VMSpec, first, last uint32) bool {
 	return slices.ContainsFunc(spec.GetNetworks(), func(w *logv1.Interface) bool {
-		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool { return p.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(p)) })
+		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool {
+			return p.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(p))
+		})
 	})
 }
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/core/text"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestMissingHostPortsGetFreeOnes(t *testing.T) {

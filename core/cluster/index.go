@@ -54,6 +54,10 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		o, _ := old.(*logv1.ClusterVolume)
 		n, _ := now.(*logv1.ClusterVolume)
 		s.reindexVolume(o, n)
+	case *logv1.ClusterNetwork:
+		o, _ := old.(*logv1.ClusterNetwork)
+		n, _ := now.(*logv1.ClusterNetwork)
+		s.addresses.UpdateNetwork(o, n)
 	case *logv1.FloatingAddress:
 		s.addresses.Reserve(kind.Address, now != nil)
 	case *logv1.VMSnapshot:

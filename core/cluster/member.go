@@ -48,7 +48,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if op.Server && Voting(tx.State).IsFull() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, votes.MaxServers)
 	}
-	if err := ipam.CheckRoutes(name, ipam.JoiningRanges(op), tx.Networks); err != nil {
+	if err := tx.addresses.CheckRoutes(name, ipam.JoiningRanges(op)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	n := &logv1.Node{Id: tx.index, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}

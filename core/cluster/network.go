@@ -31,7 +31,7 @@ func (s *State) Addresses() *ipam.Index { return &s.addresses }
 
 // Site returns the parts of a state that ranges, addresses and ports must not collide with.
 func Site(s *State) ipam.Site {
-	return ipam.Site{ClusterID: s.meta.ClusterId, Networks: s.Networks, Node: s.Node, Owners: &s.addresses}
+	return ipam.Site{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
 }
 
 func networkKey(name string) string { return networkPrefix + name }

@@ -170,7 +170,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
 	}
-	if err := ipam.CheckRoutes(old.Name, ipam.JoiningRanges(op.Node), tx.Networks); err != nil {
+	if err := tx.addresses.CheckRoutes(old.Name, ipam.JoiningRanges(op.Node)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	n := clone(old)

@@ -14,9 +14,8 @@ import (
 
 // Index has the owners of addresses and published ports. The zero value is empty.
 type Index struct {
-	owners sorted.Map[uint32, Owner]
-	// runs has the maximal runs of used addresses, first -> last. Finding a free address costs O(log n).
-	runs      sorted.Map[uint32, uint32]
+	owners    sorted.Map[uint32, Owner]
+	used      runs                                      // the keys of owners
 	macs      sorted.Map[string, string]                // MAC address -> name of a VM
 	users     sorted.Map[string, string]                // network, name of a VM, MAC address -> that name
 	published sorted.Map[string, publication]           // by portKey
@@ -29,6 +28,9 @@ type Index struct {
 	services sorted.Map[string, serviceAddress] // service, network
 	replicas sorted.Map[string, struct{}]       // service, name of a VM
 	standIns sorted.Map[string, struct{}]       // name of a VM
+
+	networks        sorted.Map[uint32, *logv1.ClusterNetwork] // by the first address of their range
+	ranges, subnets runs                                      // the IPv4 addresses, and the numbers of the IPv6 subnets, of all networks
 }
 
 // Owner is the VM, the service or the host that has an address, or the cluster for a floating one.
@@ -43,16 +45,18 @@ type Owner struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
 	return Index{
-		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.bound.Copy(), *x.conflicts.Copy(),
+		*x.owners.Copy(), runs{*x.used.Copy()}, *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.bound.Copy(), *x.conflicts.Copy(),
 		*x.members.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+		*x.networks.Copy(), runs{*x.ranges.Copy()}, runs{*x.subnets.Copy()},
 	}
 }
 
 // String returns all entries, for comparisons in tests.
 func (x *Index) String() string {
-	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
+	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.used.Keys(), x.used.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys())
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys(),
+		x.networks.Keys(), x.ranges.Keys(), x.ranges.Values(), x.subnets.Keys(), x.subnets.Values())
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
@@ -169,7 +173,7 @@ func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
 	}
 	p := poolOf(n.Spec)
 	a := p.last
-	if first, _, used := x.runWith(a); used {
+	if first, _, used := x.used.with(a); used {
 		a = first - 1
 	}
 	if !p.has(a) { // the gateway of the default network is its first address
@@ -181,7 +185,7 @@ func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
 // lowestFree returns the lowest free address of a pool that is not in except.
 func (x *Index) lowestFree(p pool, except []uint32) (uint32, bool) {
 	for a := p.first; a <= p.last; a++ {
-		if _, last, used := x.runWith(a); used {
+		if _, last, used := x.used.with(a); used {
 			a = last
 		} else if a != p.gateway && !slices.Contains(except, a) {
 			return a, true
@@ -190,37 +194,12 @@ func (x *Index) lowestFree(p pool, except []uint32) (uint32, bool) {
 	return 0, false
 }
 
-// runWith returns the run of used addresses that contains n.
-func (x *Index) runWith(n uint32) (first, last uint32, ok bool) {
-	x.runs.Descend(n, func(start, end uint32) bool {
-		first, last, ok = start, end, end >= n
-		return false
-	})
-	return first, last, ok
-}
-
 func (x *Index) take(n uint32, o Owner) {
 	x.owners.Set(n, o)
-	first, last := n, n
-	if start, _, ok := x.runWith(n - 1); ok {
-		first = start
-	}
-	if end, ok := x.runs.Delete(n + 1); ok {
-		last = end
-	}
-	x.runs.Set(first, last)
+	x.used.add(n, n)
 }
 
 func (x *Index) release(n uint32) {
 	x.owners.Delete(n)
-	first, last, ok := x.runWith(n)
-	if !ok {
-		return
-	}
-	if x.runs.Delete(first); first < n {
-		x.runs.Set(first, n-1)
-	}
-	if n < last {
-		x.runs.Set(n+1, last)
-	}
+	x.used.remove(n, n)
 }

@@ -19,7 +19,7 @@ func publishing(name string, p *logv1.PortForward) *logv1.VM {
 // The index finds the same overlaps as a comparison with all other VMs.
 func TestPortIsPublishedOnce(t *testing.T) {
 	rules := PortRules{
-		Network: func(string) *logv1.ClusterNetwork { return nil }, ReachingHosts: siteWith(nil).Networks,
+		Network: func(string) *logv1.ClusterNetwork { return nil }, ReachingHosts: slices.Values([]*logv1.ClusterNetwork{}),
 		IsFloating: func(string) bool { return true },
 	}
 	rapid.Check(t, func(t *rapid.T) {

@@ -2,14 +2,13 @@ package ipam
 
 import (
 	"encoding/binary"
-	"iter"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/sorted"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -29,21 +28,56 @@ var searchedRanges = []string{
 // Site holds the networks and the nodes of a cluster.
 type Site struct {
 	ClusterID string
-	Networks  iter.Seq[*logv1.ClusterNetwork]
 	Node      func(id uint64) *logv1.Node
 	Owners    *Index
 	// Founder is the first node, while the state lacks it.
 	Founder *logv1.AddNodeOp
 }
 
+// UpdateNetwork replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) UpdateNetwork(old, now *logv1.ClusterNetwork) {
+	if p, err := netip.ParsePrefix(old.GetSpec().GetCidr()); err == nil {
+		x.networks.Delete(firstOf(p))
+		x.ranges.remove(firstOf(p), lastOf(p))
+	}
+	if n, ok := subnetOf(old); ok {
+		x.subnets.remove(n, n)
+	}
+	if p, err := netip.ParsePrefix(now.GetSpec().GetCidr()); err == nil {
+		x.networks.Set(firstOf(p), now)
+		x.ranges.add(firstOf(p), lastOf(p))
+	}
+	if n, ok := subnetOf(now); ok {
+		x.subnets.add(n, n)
+	}
+}
+
+// subnetOf returns the number of a network's /64 in the prefix of the cluster.
+func subnetOf(n *logv1.ClusterNetwork) (number uint32, ok bool) {
+	p, err := netip.ParsePrefix(n.GetSpec().GetCidr6())
+	a := p.Addr().As16()
+	return uint32(binary.BigEndian.Uint16(a[6:])), err == nil
+}
+
+// networkIn returns the lowest network that overlaps an IPv4 prefix, or nil.
+func (x *Index) networkIn(p netip.Prefix, withBridges bool) (found *logv1.ClusterNetwork) {
+	from := firstOf(p)
+	x.networks.Descend(from, func(first uint32, _ *logv1.ClusterNetwork) bool {
+		from = first
+		return false
+	})
+	x.networks.Ascend(from, func(first uint32, n *logv1.ClusterNetwork) bool {
+		if (withBridges || n.Spec.Bridge == "") && netip.MustParsePrefix(n.Spec.Cidr).Overlaps(p) {
+			found = n
+		}
+		return found == nil && first < lastOf(p)
+	})
+	return found
+}
+
 // IsRouted reports whether hosts route an address to VMs.
 func (s Site) IsRouted(a netip.Addr) bool {
-	for n := range s.Networks {
-		if n.Spec.Bridge == "" && netip.MustParsePrefix(n.Spec.Cidr).Contains(a) {
-			return true
-		}
-	}
-	return Prefix6(s.ClusterID).Contains(a)
+	return a.Is4() && s.Owners.networkIn(netip.PrefixFrom(a, 32), false) != nil || Prefix6(s.ClusterID).Contains(a)
 }
 
 // JoiningRanges returns the prefixes of a joining node that no routed network may overlap.
@@ -98,18 +132,17 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	if spec.Cidr == "" && spec.Bridge != "" {
 		return spec, nil
 	}
-	overlap := site.overlaps(spec.Bridge == "")
 	if spec.Cidr == "" {
 		bits := otherNetworkBits
 		if name == vmspec.DefaultNetwork {
 			bits = defaultNetworkBits
 		}
-		if spec.Cidr = freeRange(bits, overlap); spec.Cidr == "" {
+		if spec.Cidr = site.freeRange(bits); spec.Cidr == "" {
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
 		}
 	}
 	prefix := netip.MustParsePrefix(spec.Cidr)
-	switch u, found := overlap(prefix); {
+	switch u, found := site.overlap(prefix, spec.Bridge == ""); {
 	case name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits:
 		return nil, errInvalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
 	case found && u.network != "":
@@ -126,35 +159,23 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	return spec, nil
 }
 
-// overlaps returns a function that finds a network that overlaps a prefix, or else a route of a node.
-func (s Site) overlaps(withRoutes bool) func(netip.Prefix) (usedRange, bool) {
-	var networks sorted.Map[uint32, usedRange] // by first address; the ranges are disjoint
-	for n := range s.Networks {
-		if p, err := netip.ParsePrefix(n.Spec.Cidr); err == nil {
-			networks.Set(numberOf(p.Addr().String()), usedRange{Prefix: p, network: n.Name})
-		}
+// overlap finds a network that overlaps a prefix, or else a route of a node.
+func (s Site) overlap(p netip.Prefix, withRoutes bool) (u usedRange, found bool) {
+	if n := s.Owners.networkIn(p, true); n != nil {
+		return usedRange{Prefix: netip.MustParsePrefix(n.Spec.Cidr), network: n.Name}, true
 	}
-	return func(p netip.Prefix) (u usedRange, found bool) {
-		first := numberOf(p.Addr().String())
-		check := func(_ uint32, next usedRange) bool {
-			u, found = next, next.Overlaps(p)
-			return false
-		}
-		if networks.Descend(first, check); !found {
-			networks.Ascend(first, check)
-		}
-		if found || !withRoutes {
-			return u, found
-		}
-		if id := s.Owners.nodeWithRoute(p); id != 0 {
-			return firstOverlap(parseRoutes(s.Node(id).Name, NodeRanges(s.Node(id))), p)
-		}
-		return firstOverlap(parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder)), p)
+	if !withRoutes {
+		return u, false
 	}
+	if id := s.Owners.nodeWithRoute(p); id != 0 {
+		return firstOverlap(parseRoutes(s.Node(id).Name, NodeRanges(s.Node(id))), p)
+	}
+	return firstOverlap(parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder)), p)
 }
 
-// lastOf returns the highest address of an IPv4 prefix.
-func lastOf(p netip.Prefix) uint32 { return numberOf(p.Addr().String()) | ^uint32(0)>>p.Bits() }
+// firstOf and lastOf return the lowest and the highest address of an IPv4 prefix.
+func firstOf(p netip.Prefix) uint32 { return numberOf(p.Masked().Addr().String()) }
+func lastOf(p netip.Prefix) uint32  { return firstOf(p) | ^uint32(0)>>p.Bits() }
 
 // parseRoutes leaves out routes that are shorter than any network, such as the halves of a VPN's default route.
 func parseRoutes(host string, routes []string) (list []usedRange) {
@@ -174,18 +195,20 @@ func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
 }
 
 // freeRange returns the first range with a prefix length that has no overlap, or "".
-func freeRange(bits int, overlap func(netip.Prefix) (usedRange, bool)) string {
+func (s Site) freeRange(bits int) string {
 	for _, searched := range searchedRanges {
 		space := netip.MustParsePrefix(searched)
-		for n := numberOf(space.Addr().String()); space.Bits() <= bits && space.Contains(addressOf(n)); n += 1 << (32 - bits) {
+		for n := firstOf(space); space.Bits() <= bits && space.Contains(addressOf(n)); n++ {
 			candidate := netip.PrefixFrom(addressOf(n), bits)
-			u, found := overlap(candidate)
+			u, found := s.overlap(candidate, true)
 			if !found {
 				return candidate.String()
 			}
-			if u.Bits() < bits { // continue after the wider range
-				n = lastOf(u.Prefix) + 1 - 1<<(32-bits)
+			n = lastOf(u.Prefix)
+			if _, last, ok := s.Owners.ranges.with(n); ok { // skip all adjacent networks
+				n = last
 			}
+			n |= ^uint32(0) >> bits
 		}
 	}
 	return ""
@@ -193,28 +216,19 @@ func freeRange(bits int, overlap func(netip.Prefix) (usedRange, bool)) string {
 
 // freeRange6 returns the first /64 of the cluster that no network has, or "".
 func (s Site) freeRange6() string {
-	used := map[string]bool{}
-	for n := range s.Networks {
-		used[n.Spec.Cidr6] = true
-	}
 	a := Prefix6(s.ClusterID).Addr().As16()
-	for subnet := range 1 << 16 {
-		binary.BigEndian.PutUint16(a[6:], uint16(subnet))
-		if candidate := netip.PrefixFrom(netip.AddrFrom16(a), 64).String(); !used[candidate] {
-			return candidate
-		}
+	if _, last, ok := s.Owners.subnets.with(0); last == math.MaxUint16 {
+		return ""
+	} else if ok {
+		binary.BigEndian.PutUint16(a[6:], uint16(last+1))
 	}
-	return ""
+	return netip.PrefixFrom(netip.AddrFrom16(a), 64).String()
 }
 
 // CheckRoutes returns an error if one of the routes of a host overlaps a routed network.
-func CheckRoutes(host string, routes []string, networks iter.Seq[*logv1.ClusterNetwork]) *logv1.Error {
-	used := parseRoutes(host, routes)
-	for n := range networks {
-		if n.Spec.Bridge != "" {
-			continue
-		}
-		if u, found := firstOverlap(used, netip.MustParsePrefix(n.Spec.Cidr)); found {
+func (x *Index) CheckRoutes(host string, routes []string) *logv1.Error {
+	for _, u := range parseRoutes(host, routes) {
+		if n := x.networkIn(u.Prefix, false); n != nil {
 			return errState("", text.RouteOverlaps, host, u.Prefix, n.Name, n.Spec.Cidr)
 		}
 	}

@@ -2,6 +2,7 @@ package ipam
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -12,7 +13,11 @@ import (
 )
 
 func siteWith(routes []string, networks ...*logv1.ClusterNetwork) Site {
-	return Site{ClusterID: "c", Networks: slices.Values(networks), Owners: &Index{}, Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
+	owners := &Index{}
+	for _, n := range networks {
+		owners.UpdateNetwork(nil, n)
+	}
+	return Site{ClusterID: "c", Owners: owners, Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
 }
 
 func TestChosenRangeOverlapsNoRoute(t *testing.T) {
@@ -39,6 +44,26 @@ func TestNetworksGetRangesOfTheirOwn(t *testing.T) {
 		networks = append(networks, &logv1.ClusterNetwork{Name: c[0], Spec: spec})
 	}
 	wantEqual(t, Prefix6("c") == Prefix6("d"), false)
+}
+
+func TestNewNetworkGetsTheLowestFreeRanges(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		site, slots := siteWith(nil), make([]*logv1.ClusterNetwork, 12)
+		for _, i := range rapid.SliceOf(rapid.IntRange(0, len(slots)-1)).Draw(t, "slots") {
+			if slots[i] != nil {
+				site.Owners.UpdateNetwork(slots[i], nil)
+				slots[i] = nil
+				continue
+			}
+			i = slices.Index(slots, nil)
+			spec, _ := NewNetwork("shop", nil, site)
+			slots[i] = &logv1.ClusterNetwork{Name: "shop", Spec: spec}
+			site.Owners.UpdateNetwork(nil, slots[i])
+			if subnet, _ := subnetOf(slots[i]); spec.Cidr != fmt.Sprintf("10.210.%d.0/22", 4*i) || int(subnet) != i {
+				t.Fatalf("the network in slot %d has %v", i, spec)
+			}
+		}
+	})
 }
 
 func TestNamedDefaultRangeIsChecked(t *testing.T) {

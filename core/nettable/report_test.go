@@ -16,10 +16,8 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, keyBytes)
 	owner := &logv1.Node{Id: 1, Host: &logv1.HostState{Network: &logv1.HostNetwork{PublicKey: key}}}
 	host := &logv1.Node{Id: 2, Host: &logv1.HostState{}}
-	site := ipam.Site{
-		Owners:   &ipam.Index{},
-		Networks: slices.Values([]*logv1.ClusterNetwork{{Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16"}}}),
-	}
+	site := ipam.Site{Owners: &ipam.Index{}}
+	site.Owners.UpdateNetwork(nil, &logv1.ClusterNetwork{Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16"}})
 	site.Owners.UpdateNode(nil, owner)
 	report := &logv1.HostNetwork{
 		Mode: 9, Detail: "\x1b[2J" + strings.Repeat("ä", 1000), PublicKey: key,

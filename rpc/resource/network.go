@@ -77,7 +77,7 @@ func NetworkDetails(view *cluster.State, n *logv1.Node) (notes []string) {
 	if len(report.Addresses) > 0 {
 		notes = append(notes, "addresses: "+strings.Join(report.Addresses, ", "))
 	}
-	if err := ipam.CheckRoutes(n.Name, ipam.NodeRanges(n), view.Networks); err != nil { // the route was added after the host had joined
+	if err := view.Addresses().CheckRoutes(n.Name, ipam.NodeRanges(n)); err != nil { // the route was added after the host had joined
 		notes = append(notes, err.Message)
 	}
 	return notes

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 )
 
@@ -34,36 +33,14 @@ func (t traits) onlyIf(condition bool) traits {
 
 func hypervisorTrait(id int32) traits { return hypervisors << (uint32(id) % 32) }
 
-// labelBits is a Bloom filter of labels. The key chooses the word, so a label that differs on each host fills only one word.
-type labelBits [16]uint16
-
-func labelBitsOf(labels map[string]string) (b labelBits) {
-	// any order: each label sets one bit
-	for key, value := range labels {
-		if value != "" { // a missing label equals ""
-			b[records.Hash(key, nil)%uint64(len(b))] |= 1 << (records.Hash(value, nil) % 16)
-		}
-	}
-	return b
-}
-
-func (b *labelBits) covers(o *labelBits) bool {
-	for i := range b {
-		if o[i]&^b[i] != 0 {
-			return false
-		}
-	}
-	return true
-}
-
 // offer is what a host offers, or the most that any host of a subtree offers.
 type offer struct {
 	free, capacity front
 	traits         traits
-	capabilities   uint64    // of all hypervisors
-	labels         labelBits // of any host
-	has            *features // of any host
-	used           *features // by VMs on each host
+	capabilities   uint64      // of all hypervisors
+	labels         labelSketch // of any host
+	has            *features   // of any host
+	used           *features   // by VMs on each host
 }
 
 func (o *offer) String() string {
@@ -75,7 +52,7 @@ func abilitiesOf(h *schedule.Host) offer {
 	o := offer{traits: diskNotFull.onlyIf(h.Full == nil) | nix.onlyIf(h.Nix) | bridges.onlyIf(h.Bridges) | bridgeHelper.onlyIf(h.BridgeHelper) |
 		diskFiles.onlyIf(h.DiskFiles) | shares.onlyIf(h.Shares) | kvm.onlyIf(!h.NoKVM) |
 		networking.onlyIf(h.Networking != schedule.NetworkingNone) | root.onlyIf(h.Networking != schedule.NetworkingRootless)}
-	o.labels = labelBitsOf(h.Labels)
+	o.labels = sketchOf(h.Labels)
 	for _, has := range h.Hypervisors {
 		o.traits |= hypervisorTrait(has.ID)
 		o.capabilities |= has.Can
@@ -98,9 +75,7 @@ func (o *offer) include(other *offer) {
 		o.free.include(other.free[i])
 		o.capacity.include(other.capacity[i])
 	}
-	for i := range o.labels {
-		o.labels[i] |= other.labels[i]
-	}
+	o.labels.include(&other.labels)
 	o.traits |= other.traits
 	o.capabilities |= other.capabilities
 	o.has, o.used = union(o.has, other.has), intersection(o.used, other.used)
@@ -112,7 +87,7 @@ type demand struct {
 	free, capacity amounts
 	traits         traits
 	capabilities   uint64
-	labels         labelBits
+	labels         labelSketch
 	deviceKind     featureKind
 	// choices has the traits for each accepted hypervisor. One of them is enough.
 	choices []traits
@@ -121,7 +96,7 @@ type demand struct {
 // demandOf returns the demand on a host whose resources and devices are all free. A host that does not meet it has an obstacle that lasts forever.
 func demandOf(n *schedule.Need) demand {
 	routed := len(n.Networks) > 0
-	d := demand{need: n, capacity: amountsOf(n.Resources), labels: labelBitsOf(n.Require), deviceKind: device}
+	d := demand{need: n, capacity: amountsOf(n.Resources), labels: sketchOf(n.Require), deviceKind: device}
 	d.traits = nix.onlyIf(n.Nix) | bridges.onlyIf(n.Bridges) | bridgeHelper.onlyIf(n.BridgeHelper) | diskFiles.onlyIf(n.DiskFiles) |
 		shares.onlyIf(n.Shares) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits)
 	for _, k := range n.Accept {

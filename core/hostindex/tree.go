@@ -9,9 +9,11 @@ type tree struct {
 	most        offer
 }
 
-// priority is SplitMix64's finalizer of the id, so the same hosts always form the same tree.
-func (t *tree) priority() uint64 {
-	p := t.host.id
+// priority depends only on the id, so the same hosts always form the same tree.
+func (t *tree) priority() uint64 { return mix(t.host.id) }
+
+// mix is the finalizer of SplitMix64.
+func mix(p uint64) uint64 {
 	p = (p ^ p>>30) * 0xbf58476d1ce4e5b9
 	p = (p ^ p>>27) * 0x94d049bb133111eb
 	return p ^ p>>31

@@ -84,7 +84,7 @@ func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetCluste
 	if err := cmp.Or(s.store.Status().Behind, s.checkLocalViewer(ctx)); err != nil {
 		return nil, err
 	}
-	c := s.describeCluster(req.Brief)
+	c := s.describeCluster(req)
 	if !req.Brief {
 		for _, id := range s.membership.ReachedHosts() {
 			c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
@@ -138,9 +138,9 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(permit.View))
 }
 
-// describeCluster returns this node's view of its cluster. See GetClusterRequest for brief.
-func (s clusterService) describeCluster(brief bool) *blixardv1.Cluster {
-	st := s.store.Status()
+// describeCluster returns this node's view of its cluster. req may be nil.
+func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixardv1.Cluster {
+	st, brief := s.store.Status(), req.GetBrief()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
 	nodes, state, unsettled := st.Servers, cluster.New(), ""
@@ -150,7 +150,10 @@ func (s clusterService) describeCluster(brief bool) *blixardv1.Cluster {
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
 			nodes, state, unsettled, out.Revision = slices.Collect(view.Servers), view, describe.Settling(view.Meta()), view.Revision()
 			if !brief {
-				nodes, status.StateHash = slices.Collect(view.Nodes), fmt.Sprintf("%016x", view.Hash())
+				nodes = slices.Collect(view.Nodes)
+			}
+			if req.GetHash() {
+				status.StateHash = fmt.Sprintf("%016x", view.Hash())
 			}
 		}
 	}
@@ -202,7 +205,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 	if err == nil {
 		err = s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr})
 	}
-	return s.describeCluster(false), err
+	return s.describeCluster(nil), err
 }
 
 func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClusterRequest) (*blixardv1.Cluster, error) {
@@ -219,7 +222,7 @@ func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClus
 	if err = cmp.Or(err, checkAdvertise(req.Advertise)); err == nil {
 		err = s.membership.Join(ctx, j)
 	}
-	return s.describeCluster(false), err
+	return s.describeCluster(nil), err
 }
 
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
@@ -227,7 +230,7 @@ func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.Rejoin
 	if err == nil {
 		err = s.membership.Rejoin(ctx, req.Server, req.CaFingerprint)
 	}
-	return s.describeCluster(false), err
+	return s.describeCluster(nil), err
 }
 
 func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
@@ -363,7 +366,7 @@ func (s clusterService) RestoreCluster(
 		return nil, err
 	}
 	return &blixardv1.RestoreClusterResponse{
-		Cluster: s.describeCluster(false), VmCount: vms, Wait: durationpb.New(wait),
+		Cluster: s.describeCluster(nil), VmCount: vms, Wait: durationpb.New(wait),
 		UnreadableSecretCount: uint32(secrets), UnreadableHostKeyCount: uint32(hostKeys),
 	}, nil
 }

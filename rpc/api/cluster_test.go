@@ -72,7 +72,7 @@ func TestNodesAndMembers(t *testing.T) {
 	if _, err := c.API.Cluster.RemoveNode(ctx, &blixardv1.RemoveNodeRequest{Name: "n2"}); err != nil {
 		t.Error(err)
 	}
-	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{Hash: true})
 	if err != nil || st.Status.StateHash == "" || st.Status.Message == "" || st.Revision == 0 {
 		t.Errorf("status: %v, %v", st, err)
 	}

@@ -110,7 +110,7 @@ type ClusterStatus struct {
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// The newest revision that a majority has stored.
 	CommittedRevision uint64 `protobuf:"varint,6,opt,name=committed_revision,json=committedRevision,proto3" json:"committed_revision,omitempty"`
-	// The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
+	// The hash of the state, in hexadecimal, if the request asks for it. All servers have the same hash at equal revisions.
 	StateHash string `protobuf:"bytes,7,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
 	// The members. A node that is not a server lists only the servers.
 	Nodes []*Node `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -526,8 +526,10 @@ type GetClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also return ClusterStatus.rehearsal.
 	Rehearse bool `protobuf:"varint,30,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
-	// List only the servers, and leave out state_hash and reached_hosts. The time then does not grow with the cluster.
-	Brief         bool `protobuf:"varint,31,opt,name=brief,proto3" json:"brief,omitempty"`
+	// List only the servers, and leave out reached_hosts. The time then does not grow with the cluster.
+	Brief bool `protobuf:"varint,31,opt,name=brief,proto3" json:"brief,omitempty"`
+	// Also return ClusterStatus.state_hash. The server then reads its whole state.
+	Hash          bool `protobuf:"varint,32,opt,name=hash,proto3" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -572,6 +574,13 @@ func (x *GetClusterRequest) GetRehearse() bool {
 func (x *GetClusterRequest) GetBrief() bool {
 	if x != nil {
 		return x.Brief
+	}
+	return false
+}
+
+func (x *GetClusterRequest) GetHash() bool {
+	if x != nil {
+		return x.Hash
 	}
 	return false
 }
@@ -1629,10 +1638,11 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
-	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"E\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"Y\n" +
 	"\x11GetClusterRequest\x12\x1a\n" +
 	"\brehearse\x18\x1e \x01(\bR\brehearse\x12\x14\n" +
-	"\x05brief\x18\x1f \x01(\bR\x05brief\"\x14\n" +
+	"\x05brief\x18\x1f \x01(\bR\x05brief\x12\x12\n" +
+	"\x04hash\x18  \x01(\bR\x04hash\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x99\x01\n" +

@@ -84,10 +84,12 @@ func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
 	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 }
 
-type statusCmd struct{}
+type statusCmd struct {
+	Hash bool `help:"Show a hash of the state, which is the same on all servers at the same revision."`
+}
 
 func (c *statusCmd) Run(s *session.Session) error {
-	m, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true})
+	m, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true, Hash: c.Hash})
 	if err != nil {
 		return err
 	}
@@ -96,7 +98,10 @@ func (c *statusCmd) Run(s *session.Session) error {
 		fmt.Fprintf(s.Out, "Cluster:  %s\nAsked:    %s (%s)\nLeader:   %s",
 			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
 		if m.GetRevision() != 0 { // only servers have a revision
-			fmt.Fprintf(s.Out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
+			fmt.Fprintf(s.Out, "\nRevision: %d of %d", m.GetRevision(), st.GetCommittedRevision())
+		}
+		if st.GetStateHash() != "" {
+			fmt.Fprintf(s.Out, ", state %s", st.StateHash)
 		}
 		if st.GetCaExpireTime() != nil {
 			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime),

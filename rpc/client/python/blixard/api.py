@@ -466,8 +466,10 @@ class DeleteAddressRequest(TypedDict, total=False):
 class GetClusterRequest(TypedDict, total=False):
     # Also return ClusterStatus.rehearsal.
     rehearse: bool
-    # List only the servers, and leave out state_hash and reached_hosts. The time then does not grow with the cluster.
+    # List only the servers, and leave out reached_hosts. The time then does not grow with the cluster.
     brief: bool
+    # Also return ClusterStatus.state_hash. The server then reads its whole state.
+    hash: bool
 
 
 class Cluster(TypedDict, total=False):
@@ -495,7 +497,7 @@ class ClusterStatus(TypedDict, total=False):
     version: str
     # The newest revision that a majority has stored.
     committedRevision: Int64
-    # The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
+    # The hash of the state, in hexadecimal, if the request asks for it. All servers have the same hash at equal revisions.
     stateHash: str
     # The members. A node that is not a server lists only the servers.
     nodes: list[Node]

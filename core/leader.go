@@ -112,7 +112,7 @@ func (l *leader) propose(cmd *logv1.Command) bool {
 func (l *leader) queueCommand(cmd *logv1.Command) {
 	e := l.newEntry(cmd)
 	l.queued = append(l.queued, e)
-	if l.queuedBytes += len(e.Data); l.queuedBytes >= maxPerMessage { // Raft limits only what it has
+	if l.queuedBytes += len(e.Data); l.queuedBytes >= l.batchBytes { // Raft limits only what it has
 		l.proposeQueued()
 	}
 }
@@ -184,9 +184,9 @@ func (l *leader) tick() {
 	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 	last, _ := l.log.LastIndex()
 	isDue, isIdle := l.now.Boot-l.choreProposedAt >= second, last == l.state.Revision() && !l.writer.busy
-	if l.state.Meta().PlaceMore && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
+	if cluster.NeedsPlaceOp(l.state) && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
 		l.choreProposedAt = l.now.Boot
-		if l.state.Meta().PlaceMore {
+		if cluster.NeedsPlaceOp(l.state) {
 			l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 		} else {
 			l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})

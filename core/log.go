@@ -9,12 +9,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/retention"
 )
 
 const (
-	// Applied state is written lazily. flushBytes limits the amount per batch, so that it does not delay
-	// the next append. A batch may add flushFactor times the size of its entries, so that the state keeps up with the log.
-	flushBytes  = 256 << 10
+	// Applied state is written lazily. A batch may exceed Limits.FlushBytes by flushFactor times the size of its entries,
+	// so that the state keeps up with the log.
 	flushFactor = 8
 	// Changes join a batch only after flushAfter, or once flushMany are waiting. A record that changes
 	// often or is deleted soon is then written at most once.
@@ -97,7 +97,7 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 	if len(w.dirty) == 0 || now-w.dirtySince < flushAfter && len(w.dirty) < flushMany {
 		return ops
 	}
-	limit := flushBytes
+	limit := retention.Current().FlushBytes
 	for _, op := range ops {
 		limit += flushFactor * len(op.Value)
 	}

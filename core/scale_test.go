@@ -96,7 +96,7 @@ func (c *largeCluster) apply(cmd *logv1.Command) *logv1.Response {
 
 // finishPlacing applies the entries that a leader proposes while VMs wait.
 func (c *largeCluster) finishPlacing() {
-	for c.state.Meta().PlaceMore {
+	for cluster.NeedsPlaceOp(c.state) {
 		c.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	}
 }
@@ -196,6 +196,23 @@ func (c *largeCluster) measureHostChanges() {
 	})
 	c.measure("drain", 1, func(c *largeCluster, _ int) {
 		c.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: "h0"}}})
+	})
+	draining := c.fork(c.TB)
+	for i := range len(c.hosts) / 10 {
+		draining.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: fmt.Sprint("h", i)}}})
+		draining.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: fmt.Sprint("net", i)}}})
+	}
+	draining.finishPlacing()
+	draining.state = draining.state.Freeze()
+	draining.measure("create-another-network", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: "shop"}}})
+	})
+	draining.measure("delete-among-drains", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
+	})
+	draining.measure("step-of-drains", 1, func(c *largeCluster, _ int) {
+		c.apply(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
+		c.finishPlacing()
 	})
 	c.measure("lost-rack", 1, func(c *largeCluster, _ int) {
 		rack := c.hosts[:min(hostsPerRack, len(c.hosts)/2)]

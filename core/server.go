@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -40,16 +41,15 @@ type server struct {
 	watches       watchers
 	leading       *leader // nil unless this server is the leader
 	lastLeader    uint64
+	batchBytes    int // retention.Limits.BatchBytes
 	leadership    leadership
 	campaignTicks int // remaining ticks of campaigning after the leader's process exited
 }
 
 const (
-	maxPerMessage     = 1 << 20
-	maxInflight       = 256
-	maxInflightBytes  = 64 << 20
-	maxUncommitted    = 128 << 20
-	maxAppliedPerStep = 1 << 20
+	maxInflight      = 256
+	maxInflightBytes = 64 << 20
+	maxUncommitted   = 128 << 20
 )
 
 func newServer(n *Node, d *disk) (*server, error) {
@@ -80,11 +80,12 @@ func newServer(n *Node, d *disk) (*server, error) {
 	s.writer.hardState = d.hard
 	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
 	s.writer.keepEntries = n.cfg.KeepEntries
+	s.batchBytes = retention.Current().BatchBytes
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: n.id.ID, ElectionTick: n.cfg.ElectionTicks, HeartbeatTick: n.cfg.HeartbeatTicks,
 		Storage: s.log, Applied: meta.Applied,
-		MaxSizePerMsg: maxPerMessage, MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
-		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: maxAppliedPerStep,
+		MaxSizePerMsg: uint64(s.batchBytes), MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
+		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: uint64(s.batchBytes),
 		CheckQuorum: true, PreVote: true, ReadOnlyOption: readOnly,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
 		Logger: quiet{},

@@ -147,7 +147,7 @@ func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 	s.stopVM("db")
 	s.runVM("job", specWithVolumes("store"))
 	s.refuse(startOp("db"), codePrecondition, text.VolumeWritten, text.TheVM.With("job"), "store")
-	if e, _ := s.Explain("db"); !strings.HasSuffix(e.Summary, "a start would be refused now: the VM job uses the volume store") {
+	if e, _ := s.Explain("db", 0); !strings.HasSuffix(e.Summary, "a start would be refused now: the VM job uses the volume store") {
 		t.Error(e.Summary)
 	}
 	s.refuse(&logv1.MigrateVMOp{Name: "job"}, codePrecondition, text.CannotMove,
@@ -222,7 +222,7 @@ func TestExplainNamesWhatKeepsAVMFromStarting(t *testing.T) {
 	s.fillHost()
 	s.addVM("new", statelessSpec(onlyOn("ant")))
 	for _, vm := range []string{"web", "new"} {
-		e, _ := s.Explain(vm)
+		e, _ := s.Explain(vm, 0)
 		wantValues(t, e.Verdicts[0].Reasons, "has 192 MiB of free memory, and 300 are needed", "is used by big (8000 MiB)")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -125,7 +126,7 @@ func TestRefusedBootAddsOneEvent(t *testing.T) {
 	for i := range 20 {
 		clone(fmt.Sprint("c", i))
 	}
-	if k := len(d.Node(FirstID).Host.RefusedBoots); k != maxRefusedBoots {
+	if k := len(d.Node(FirstID).Host.RefusedBoots); k != retention.Current().RefusedBoots {
 		t.Errorf("%d boots are kept", k)
 	}
 }

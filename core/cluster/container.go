@@ -17,9 +17,6 @@ import (
 // another image tomorrow. So the name is looked up only when a VM gets it, or on request: VM.spec has the
 // files that it stood for then, and VM.written_spec has the name.
 
-// keptKernels is how many kernels for container images the cluster keeps.
-const keptKernels = 4
-
 // resolveContainer returns spec with its container reference replaced by the image's files and a
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
 func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*logv1.VMSpec, *logv1.Response) {
@@ -212,7 +209,7 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 		}
 		return bootspec.CompareVersions(b.Version, a.Version)
 	})
-	next = next[:min(len(next), keptKernels)]
+	next = next[:min(len(next), tx.retention.Kernels)]
 	for _, o := range next {
 		tx.addReferences(bootspec.KernelFiles(o), +1)
 	}

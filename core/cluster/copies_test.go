@@ -115,7 +115,7 @@ func (s copyFixture) wantSet(hosts ...uint64) {
 }
 
 func (s copyFixture) explain() string {
-	e, _ := s.Explain("db")
+	e, _ := s.Explain("db", 0)
 	return e.Summary
 }
 

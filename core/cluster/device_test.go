@@ -57,7 +57,7 @@ func TestDevicesArePlaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	want("none")
-	if x, _ := d.Explain("none"); x.Verdicts[0].Reasons[0] != "has 0 free devices of the kind gpu, and 1 are needed" {
+	if x, _ := d.Explain("none", 0); x.Verdicts[0].Reasons[0] != "has 0 free devices of the kind gpu, and 1 are needed" {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
@@ -69,7 +69,7 @@ func TestDevicesArePlaced(t *testing.T) {
 	}
 	want("two", "0000:02:00.0", "0000:03:00.0", "0000:04:00.0")
 	want("more")
-	if x, _ := d.Explain("two"); !x.Verdicts[0].Fits {
+	if x, _ := d.Explain("two", 0); !x.Verdicts[0].Fits {
 		t.Error("its own devices are in its way: ", x.Verdicts[0].Reasons)
 	}
 	if err := update("none", "gpu=2"); err == nil || !strings.Contains(err.Message, "has 1 free devices of the kind gpu, and 2 are needed") {

@@ -209,7 +209,7 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 		})
 		return out
 	case "explain":
-		e, err := d.Explain(name)
+		e, err := d.Explain(name, 0)
 		if err != nil {
 			return err.Message + "\n"
 		}

@@ -57,6 +57,30 @@ func TestRepeatedDrainOnlyChangesOptions(t *testing.T) {
 	s.refuse(&logv1.RestoreNodeOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
 }
 
+func TestManyDrainsWaitForPlaceOp(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("web", statelessSpec())
+	s.addHost("bee")
+	s.retention.Drains = 0
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	wantEqual(t, NeedsPlaceOp(s.State), true)
+	s.wantVM("web", fields{"Placement.Leaving": false})
+	s.accept(&logv1.PlaceOp{})
+	s.wantVM("web", fields{"Placement.Leaving": true})
+	wantEqual(t, NeedsPlaceOp(s.State), false)
+}
+
+func TestShutdownDoesNotWaitForPlaceOp(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("web", statelessSpec())
+	s.addHost("bee")
+	s.retention.Drains = 0
+	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": hostShutdown})
+	ant := s.NodeByName("ant")
+	s.accept(&logv1.HostReportOp{NodeId: ant.Id, BootId: ant.Host.BootId, Epoch: ant.Host.Epoch, Shutdown: &logv1.Shutdown{}})
+	s.wantVM("web", fields{"Placement.Evacuated": true})
+}
+
 func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("pinned", statelessSpec(onlyOn("ant"), fields{"Priority": 9}))

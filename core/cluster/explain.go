@@ -19,10 +19,8 @@ import (
 // For an unplaced VM, the summary names what the VM waits for. For a placed VM, it gives the reason
 // for the placement, and the most important current condition. A deletion or an unresponsive host
 // replaces that reason. Failed starts on other hosts and a pending resize come last.
-func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) { return Explain(s, name, 0) }
-
-// Explain is State.Explain for the oldest maxHosts hosts, or for all with 0.
-func Explain(s *State, name string, maxHosts int) (*logv1.Explanation, *logv1.Error) {
+// Only the oldest maxHosts hosts get a verdict, or all with 0.
+func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.Error) {
 	vm := s.VM(name)
 	if vm == nil {
 		return nil, noVM(name).Error

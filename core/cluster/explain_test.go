@@ -16,7 +16,7 @@ func TestVerdictsIgnoreOwnReservation(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
 	s.addVM("db", statefulSpec(onlyOn("ant")))
 	s.changeFacts("ant", fields{"Capacity": &logv1.Resources{Vcpus: 6, MemoryMib: 600, DiskMib: 200}})
-	e, _ := s.Explain("web")
+	e, _ := s.Explain("web", 0)
 	wantFields(t, e, fields{"Vm": s.VM("web"), "Revision": s.index, "Verdicts": []*logv1.Verdict{
 		{NodeId: s.id("ant"), Node: "ant", Fits: true, Chosen: true, Load: 1e6}, {NodeId: s.id("bee"), Node: "bee", Fits: true},
 	}})
@@ -25,14 +25,14 @@ func TestVerdictsIgnoreOwnReservation(t *testing.T) {
 	s.addVM("proxy", spec)
 	s.changeFacts("bee", fields{"Capacity.MemoryMib": 400})
 	s.wantReasons("web", 1, text.HostPortTaken.With("8080/tcp", "proxy"), text.HostMemory.With(100, 300, ""))
-	_, err := s.Explain("none")
+	_, err := s.Explain("none", 0)
 	wantProto(t, err, text.Error(codeNotFound, "", text.VMNotFound, "none"))
 }
 
 // wantReasons checks the verdict on the nth host.
 func (s scene) wantReasons(vm string, n int, want ...string) {
 	s.t.Helper()
-	e, _ := s.Explain(vm)
+	e, _ := s.Explain(vm, 0)
 	wantEqual(s.t, text.Sentence(clauses(e.Verdicts[n].Reasons...)), text.Sentence(clauses(want...)))
 	wantEqual(s.t, e.Verdicts[n].Fits, len(want) == 0)
 }

@@ -144,7 +144,7 @@ func TestFailureAddsOneEvent(t *testing.T) {
 		d.sendReport(FirstID, o)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 1, 0)
-	if x, _ := d.Explain("a"); strings.Contains(x.Summary, "started again") {
+	if x, _ := d.Explain("a", 0); strings.Contains(x.Summary, "started again") {
 		t.Errorf("of one that never failed: %s", x.Summary)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 2, 1)
@@ -152,7 +152,7 @@ func TestFailureAddsOneEvent(t *testing.T) {
 	if count("VMFailed") != 1 || count("VMCrashLoop") != 0 {
 		t.Errorf("%d VMFailed, %d VMCrashLoop", count("VMFailed"), count("VMCrashLoop"))
 	}
-	if x, _ := d.Explain("a"); !strings.Contains(x.Summary, "restarted") || !strings.Contains(x.Summary, "its health check failed 3 times") {
+	if x, _ := d.Explain("a", 0); !strings.Contains(x.Summary, "restarted") || !strings.Contains(x.Summary, "its health check failed 3 times") {
 		t.Errorf("explain: %s", x.Summary)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 3, 2)

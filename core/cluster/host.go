@@ -130,9 +130,6 @@ func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
 	return nil
 }
 
-// maxRefusedBoots limits the length of HostState.refused_boots.
-const maxRefusedBoots = 8
-
 // recordRefusedBoot records that a boot was refused, with only one event per boot and kind.
 func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
 	if epoch.HasEvent(old, kind, op.BootId) {
@@ -140,8 +137,8 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 	}
 	n := clone(old)
 	n.Host.RefusedBoots = append(n.Host.RefusedBoots, kind+" "+op.BootId)
-	if k := len(n.Host.RefusedBoots); k > maxRefusedBoots {
-		n.Host.RefusedBoots = n.Host.RefusedBoots[k-maxRefusedBoots:]
+	if k := len(n.Host.RefusedBoots); k > tx.retention.RefusedBoots {
+		n.Host.RefusedBoots = n.Host.RefusedBoots[k-tx.retention.RefusedBoots:]
 	}
 	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !tx.Earlier(n)

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -94,12 +95,12 @@ func TestNewestClonesAreRemembered(t *testing.T) {
 		s.ignore(edited(op, wrong))
 	}
 	var all []string
-	for i := range maxRefusedBoots + 2 {
+	for i := range retention.Current().RefusedBoots + 2 {
 		boot := fmt.Sprint("twin", i)
 		all = append(all, "HostCloned "+boot)
 		s.apply(edited(op, fields{"BootId": boot}))
 		s.wantEvents(event{"HostCloned", "", "ant", text.HostRefused.With(boot, text.TwoMachines.With("boot-ant"))})
-		s.wantNode("ant", fields{"Host.RefusedBoot": "", "Host.RefusedBoots": all[max(0, len(all)-maxRefusedBoots):]})
+		s.wantNode("ant", fields{"Host.RefusedBoot": "", "Host.RefusedBoots": all[max(0, len(all)-retention.Current().RefusedBoots):]})
 	}
 }
 

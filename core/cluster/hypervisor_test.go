@@ -85,7 +85,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		if resp.Error != nil {
 			t.Fatalf("%s: %v", c.name, resp.Error)
 		}
-		e, err := d.Explain(c.name)
+		e, err := d.Explain(c.name, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -108,7 +108,7 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}
 	d.sendReport(1, o)
-	e, _ := d.Explain("f")
+	e, _ := d.Explain("f", 0)
 	if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != "has no usable KVM, which Firecracker needs" {
 		t.Errorf("%q", got)
 	}
@@ -150,7 +150,7 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 	if err := pause("a", true); err != nil || d.VM("a").AssignmentRevision != before {
 		t.Error("what is paused was told again", err)
 	}
-	if e, _ := d.Explain("a"); !strings.Contains(e.Summary, "the VM is paused until 'blixard vm resume a'") {
+	if e, _ := d.Explain("a", 0); !strings.Contains(e.Summary, "the VM is paused until 'blixard vm resume a'") {
 		t.Error(e.Summary)
 	}
 	power(true, true)

@@ -352,7 +352,7 @@ func (d *driver) checkOrders(cmd *logv1.Command) string {
 
 // checkNothingOverlooked checks that another pass over waiting VMs and drains would move no VM.
 func (d *driver) checkNothingOverlooked() string {
-	if d.meta.PlaceMore || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
+	if NeedsPlaceOp(d.State) || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
 		return ""
 	}
 	s, why := d.Freeze(), ""
@@ -405,7 +405,7 @@ func (x *sortedIndex[K, V]) String() string {
 func (d *driver) checkQueries() string {
 	why := ""
 	d.VMs("", func(vm *logv1.VM) bool {
-		e, err := d.Explain(vm.Name)
+		e, err := d.Explain(vm.Name, 0)
 		if err != nil || strings.Contains(e.Summary, "%!") {
 			why = fmt.Sprintf("%s is explained as %v: %v", vm.Name, e, err)
 			return false

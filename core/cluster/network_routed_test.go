@@ -147,7 +147,7 @@ func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
 	news, _ := s.Since(s.index-1, false)
 	wantFields(t, news.VMs[0], fields{"PortConflicts.0.Node": "bee", "PortConflicts.0.Port": 80})
 	wantEqual(t, len(news.VMs[0].PortConflicts), 1)
-	if x, _ := s.Explain("web"); !strings.HasSuffix(x.Summary, "; the host bee does not offer port 80/tcp, because nginx (pid 7) uses it there") {
+	if x, _ := s.Explain("web", 0); !strings.HasSuffix(x.Summary, "; the host bee does not offer port 80/tcp, because nginx (pid 7) uses it there") {
 		t.Error(x.Summary)
 	}
 	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.PortConflicts = nil })
@@ -193,7 +193,7 @@ func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
 	s.runVM("web", publishedSpec())
 	wantEqual(t, s.VM("web").Placement.GetNode(), "ant")
 	s.accept(createCmd("waits", onHost("bee", publishedSpec())))
-	x, _ := s.Explain("waits")
+	x, _ := s.Explain("waits", 0)
 	wantValues(t, x.Verdicts[1].Reasons, text.Sentence(text.HostIsCutOff.With("default")))
 	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
 	wantEqual(t, s.VM("waits").Placement.GetNode(), "bee")
@@ -214,7 +214,7 @@ func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
 		"nixos":   {nixos, []string{"runs without root, which cloud-hypervisor requires on a network"}},
 	} {
 		s.accept(createCmd(name, c.spec))
-		x, _ := s.Explain(name)
+		x, _ := s.Explain(name, 0)
 		wantValues(t, x.Verdicts[0].Reasons, c.why...)
 	}
 	s.reportRunning("plain")

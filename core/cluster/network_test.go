@@ -285,10 +285,10 @@ func TestPortsArePlaced(t *testing.T) {
 	if where("a") != 1 || where("udp") != 1 || where("b") != 0 {
 		t.Fatal(where("a"), where("udp"), where("b"))
 	}
-	if x, _ := d.Explain("b"); x.Verdicts[0].Reasons[0] != "already forwards its port 8081/tcp to the VM a" {
+	if x, _ := d.Explain("b", 0); x.Verdicts[0].Reasons[0] != "already forwards its port 8081/tcp to the VM a" {
 		t.Error(x.Verdicts[0].Reasons)
 	}
-	if x, _ := d.Explain("a"); !x.Verdicts[0].Fits {
+	if x, _ := d.Explain("a", 0); !x.Verdicts[0].Fits {
 		t.Error("its own ports are in its way: ", x.Verdicts[0].Reasons)
 	}
 	update := func(vm string, ports ...uint32) *logv1.Error {
@@ -402,7 +402,7 @@ func TestNetworkRequiresHostWithBridges(t *testing.T) {
 	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
 	d.requestNetwork("wan", &logv1.NetworkSpec{Bridge: "br0"})
 	d.createWithInterfaces("a", networkInterface("wan"))
-	if x, _ := d.Explain("a"); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
+	if x, _ := d.Explain("a", 0); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	if d.createWithInterfaces("b"); d.VM("b").Placement == nil {

@@ -465,6 +465,9 @@ func (tx *tx) placePending() {
 	}
 }
 
+// NeedsPlaceOp reports whether waiting VMs or drains have work left, which a PlaceOp continues.
+func NeedsPlaceOp(s *State) bool { return s.meta.PlaceMore || s.meta.DrainMore && !s.meta.Unsettled }
+
 // placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.
 func (tx *tx) placeWaiting(vm *logv1.VM, none []schedule.Need) []schedule.Need {

@@ -269,6 +269,6 @@ func (s scene) wantStatus(vm string, phase logv1.Phase, reason, message string) 
 
 func (s scene) wantSummary(vm string, want ...string) {
 	s.t.Helper()
-	e, _ := s.Explain(vm)
+	e, _ := s.Explain(vm, 0)
 	wantEqual(s.t, e.GetSummary(), text.Sentence(clauses(want...)))
 }

@@ -198,7 +198,7 @@ func TestVolumeThatMayBeOnUnknownHostIsLost(t *testing.T) {
 		s.reportFound("ant", c.onAnt...)
 		s.reportFound("bee", c.onBee...)
 		s.suspect("ant", false)
-		e, _ := s.Explain("web")
+		e, _ := s.Explain("web", 0)
 		if v := s.Volume("store"); (v.Uid != old.Volume("store").Uid) != c.lost || strings.Contains(e.Summary, text.Sentence(maybeMigrated)) != c.lost {
 			t.Errorf("%s: %v: %s", name, v, e.Summary)
 		}
@@ -213,7 +213,7 @@ func TestExplainNamesOutdatedDisk(t *testing.T) {
 		s.reportFound(other)
 		s.suspect(source, false)
 		want := text.Sentence(text.DiskMissingWhy.With("db.img", olderCopy, text.DiskChoices.With("web", "db.img")))
-		if e, _ := s.Explain("web"); !strings.Contains(e.Summary, want) {
+		if e, _ := s.Explain("web", 0); !strings.Contains(e.Summary, want) {
 			t.Errorf("handed over by %s: %s", source, e.Summary)
 		}
 	}

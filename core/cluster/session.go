@@ -22,7 +22,6 @@ const (
 	sessionTTL = 20 * 1e9
 	// sessionRetry is the time between attempts to remove an item.
 	sessionRetry = 5 * 1e9
-	maxSessions  = 1000
 )
 
 func sessionKey(id uint64) string { return sessionPrefix + sortKey(id) }
@@ -74,7 +73,7 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, p.Owner)
 		}
 	}
-	if n >= maxSessions {
+	if n >= tx.retention.OpenSessions {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
 	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Lock: lock, Deadline: tx.meta.LoggedTime + sessionTTL}

@@ -29,7 +29,7 @@ func TestSharesArePlaced(t *testing.T) {
 		}
 	}
 	create("web", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"}))
-	if x, _ := d.Explain("web"); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || d.VM("web").Placement != nil {
+	if x, _ := d.Explain("web", 0); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || d.VM("web").Placement != nil {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	says := func(f *logv1.HostFacts) {
@@ -37,7 +37,7 @@ func TestSharesArePlaced(t *testing.T) {
 	}
 	refuses := func(want string) {
 		t.Helper()
-		x, _ := d.Explain("web")
+		x, _ := d.Explain("web", 0)
 		st := d.VM("web").Status
 		if reason := x.Verdicts[0].Reasons[0]; !strings.Contains(reason, want) || st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), "no host can run it: n1 "+reason) {
 			t.Errorf("%q, %s %q; want %q", reason, st.Reason, st.Message, want)

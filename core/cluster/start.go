@@ -28,8 +28,6 @@ const (
 	startTries = 2
 	// retryHostAfter is how long a host on which a VM did not start is avoided, in nanoseconds.
 	retryHostAfter = 600e9
-	// maxStartFailures limits the length of VM.start_failures.
-	maxStartFailures = 8
 )
 
 // handleStartFailure orders a VM that repeatedly failed to start to leave its host, if an untried
@@ -69,8 +67,8 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 	why := o.Reason + ": " + describe.FirstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
 	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
-	if k := len(vm.StartFailures); k > maxStartFailures {
-		vm.StartFailures = vm.StartFailures[k-maxStartFailures:]
+	if k := len(vm.StartFailures); k > tx.retention.StartFailures {
+		vm.StartFailures = vm.StartFailures[k-tx.retention.StartFailures:]
 	}
 	p.Leaving, p.UnlessRun = true, true
 	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index

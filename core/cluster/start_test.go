@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -73,7 +74,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			}
 		}
 	}
-	e, _ := d.Explain("a")
+	e, _ := d.Explain("a", 0)
 	if !strings.Contains(e.Summary, "did not start on "+tried[1]) || !strings.Contains(e.Summary, "no space left on device") {
 		t.Error(e.Summary)
 	}
@@ -154,7 +155,7 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 	if why := text.Sentence(d.Unready(d.Node(1))); !strings.Contains(text.Sentence(why), "nearly full") || !strings.Contains(why, "300 MiB") {
 		t.Error(why)
 	}
-	if e, _ := d.Explain("a"); !strings.Contains(strings.Join(e.Verdicts[0].Reasons, "; "), "nearly full disk") {
+	if e, _ := d.Explain("a", 0); !strings.Contains(strings.Join(e.Verdicts[0].Reasons, "; "), "nearly full disk") {
 		t.Error(e.Verdicts)
 	}
 	says(nil)
@@ -192,7 +193,7 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
 			want = "the host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"
 		}
-		if e, _ := d.Explain("a"); !strings.Contains(e.Summary, want) {
+		if e, _ := d.Explain("a", 0); !strings.Contains(e.Summary, want) {
 			t.Errorf("%v: %s", policy, e.Summary)
 		}
 	}
@@ -269,13 +270,13 @@ func TestNewestStartFailureOfEachHostIsKept(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVM("web", statefulSpec())
 	var old []*logv1.StartFailure
-	for i := range uint64(maxStartFailures) {
+	for i := range uint64(retention.Current().StartFailures) {
 		old = append(old, &logv1.StartFailure{NodeId: 50 + i})
 	}
 	s.editVM("web", fields{"StartFailures": old})
 	for range 2 {
 		s.observe("web", notStarted, fields{"Disks": nil})
-		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", maxStartFailures-1): s.now})
+		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", retention.Current().StartFailures-1): s.now})
 		s.observe("web")
 		s.wantVM("web", fields{"Placement.Leaving": false, "Placement.UnlessRun": false, "AssignmentRevision": s.index})
 	}

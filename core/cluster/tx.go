@@ -52,6 +52,9 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 		m.Revision = tx.meta.GetApplied()
 	case *logv1.VMSnapshot:
 		m.Revision = tx.meta.GetApplied()
+	case *logv1.Meta, *logv1.Event, *logv1.DedupeRecord: // each request stores them, and no other record depends on them
+		storeRecord(tx, key, m)
+		return
 	}
 	touchCopies(tx, m)
 	old := getRecord[proto.Message](tx.State, key)
@@ -61,6 +64,10 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
+	storeRecord(tx, key, m)
+}
+
+func storeRecord(tx *tx, key string, m proto.Message) {
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
 	r := record{msg: m}
 	if tx.hashing {

@@ -19,9 +19,6 @@ import (
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
 // new spec while the VM keeps running. Only the host's report shows which spec is running.
 
-// keptGenerations is the number of earlier specs kept for rollbacks.
-const keptGenerations = 5
-
 func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if op.Merge {
 		whole, resp := tx.mergeUpdate(op, tx.cmd.IfRevision)
@@ -242,7 +239,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: tx.wallTime(), WrittenSpec: old.WrittenSpec,
 	})
 	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.setHistory(vm.Name, history[max(0, len(history)-keptGenerations):])
+	tx.setHistory(vm.Name, history[max(0, len(history)-tx.retention.Generations):])
 	tx.addReferences(records.InputArtifacts(old.Spec, old.Pins), -1)
 	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {

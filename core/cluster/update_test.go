@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -176,7 +177,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	for i := range 9 {
 		vm = d.must(t, updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500)))
 	}
-	if h := d.History("web"); len(h) != keptGenerations {
+	if h := d.History("web"); len(h) != retention.Current().Generations {
 		t.Fatal(len(h))
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})

@@ -444,9 +444,6 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 	return max(revision, s.Node(node).GetHost().GetWithdrawnRevision())
 }
 
-// maxOrphans limits the number of orphan volumes recorded per host.
-const maxOrphans = 64
-
 // UnrecordedVolumes returns the differences between a host's inventory and the state, or nil if they
 // agree. The leader proposes them for applyVolumeNews.
 func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv1.VolumeNews {
@@ -460,7 +457,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 		v := s.VolumeByUID(r.Uid)
 		// After a restore, a host may have another copy than the one that it is to delete. The file is left behind.
 		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
-		if c := copies.On(v, node); c != nil && v.Replication != nil && !r.Absent && r.Copy != c.Copy && len(news.Orphans) < maxOrphans {
+		if c := copies.On(v, node); c != nil && v.Replication != nil && !r.Absent && r.Copy != c.Copy && len(news.Orphans) < s.retention.Orphans {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
 		switch {
@@ -471,7 +468,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 				news.Gone = append(news.Gone, r.Uid)
 			}
 		case v == nil || v.NodeId != node:
-			if !r.Absent && len(news.Orphans) < maxOrphans {
+			if !r.Absent && len(news.Orphans) < s.retention.Orphans {
 				news.Orphans = append(news.Orphans, r)
 			}
 		case !isStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):

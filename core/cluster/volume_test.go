@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -148,7 +149,7 @@ func TestDeleteVMKeepsVolumes(t *testing.T) {
 	if p := d.VM("next").Placement; p != nil {
 		t.Fatal("placed away from its volume, or on a cordoned host:", p)
 	}
-	x, _ := d.Explain("next")
+	x, _ := d.Explain("next", 0)
 	if !strings.Contains(x.Summary, "which has its volume data") || !slices.ContainsFunc(x.Verdicts, func(v *logv1.Verdict) bool {
 		return v.NodeId != host && slices.Contains(v.Reasons, "is not "+d.Node(host).Name+", which has the VM's volume data")
 	}) {
@@ -735,12 +736,12 @@ func TestInventoryIsComparedWithTheState(t *testing.T) {
 func TestOrphansAreReplacedAndLimited(t *testing.T) {
 	s := newSite(t)
 	var all []*logv1.VolumeReport
-	for i := range maxOrphans + 1 {
+	for i := range retention.Current().Orphans + 1 {
 		all = append(all, &logv1.VolumeReport{Uid: fmt.Sprint("3-", i)})
 	}
 	for _, list := range [][]*logv1.VolumeReport{all[:1], all[1:2], nil, all} {
 		s.reportVolumes(s.ant, list...)
-		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), maxOrphans)]...)
+		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), retention.Current().Orphans)]...)
 	}
 }
 

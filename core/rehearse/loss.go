@@ -176,7 +176,7 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
 			continue
 		}
-		for now := op.WaitedNs; r.state.Meta().PlaceMore; now += placeInterval {
+		for now := op.WaitedNs; cluster.NeedsPlaceOp(r.state); now += placeInterval {
 			r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 			delays[r.state.Revision()] = now
 		}

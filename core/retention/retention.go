@@ -16,6 +16,17 @@ type Limits struct {
 	PerEntry int
 	// Repairs limits the volumes of one RepairCopiesOp.
 	Repairs int
+	// Drains limits the hosts that any entry empties. Beyond it, only a PlaceOp takes their next steps.
+	Drains int
+	// Generations limits the earlier specs of a VM, and Kernels the kernels for container images.
+	Generations, Kernels int
+	// StartFailures, RefusedBoots and Orphans limit VM.start_failures, HostState.refused_boots and HostState.orphan_volumes.
+	StartFailures, RefusedBoots, Orphans int
+	// OpenSessions limits the sessions of all users together.
+	OpenSessions int
+	// BatchBytes limits the entries in one message of Raft, and those that one step applies. FlushBytes limits the
+	// changed records in one write, so that they don't delay the next append.
+	BatchBytes, FlushBytes int
 }
 
 var override Limits
@@ -26,7 +37,10 @@ func Current() Limits {
 	return Limits{
 		Answers: cmp.Or(o.Answers, 200_000), Removals: cmp.Or(o.Removals, 1<<16),
 		EventBytes: cmp.Or(o.EventBytes, 8<<20), EventAge: cmp.Or(o.EventAge, 7*24*3600*1e9),
-		PerEntry: cmp.Or(o.PerEntry, 128), Repairs: cmp.Or(o.Repairs, 64),
+		PerEntry: cmp.Or(o.PerEntry, 128), Repairs: cmp.Or(o.Repairs, 64), Drains: cmp.Or(o.Drains, 8),
+		Generations: cmp.Or(o.Generations, 5), Kernels: cmp.Or(o.Kernels, 4), OpenSessions: cmp.Or(o.OpenSessions, 1000),
+		StartFailures: cmp.Or(o.StartFailures, 8), RefusedBoots: cmp.Or(o.RefusedBoots, 8), Orphans: cmp.Or(o.Orphans, 64),
+		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10),
 	}
 }
 

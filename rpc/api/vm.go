@@ -286,7 +286,7 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if err != nil {
 		return nil, err
 	}
-	out, refusal := cluster.Explain(view, vm.Name, int(req.MaxHosts))
+	out, refusal := view.Explain(vm.Name, int(req.MaxHosts))
 	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, apierr.From(refusal)
 }
 

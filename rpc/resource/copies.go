@@ -171,7 +171,7 @@ func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCop
 		if r == nil || v.Deleting {
 			return true
 		}
-		isMoving := !n.Drain.Done && r.RestartVm == "" && copies.Site{Node: view.Node}.IsBeingCopied(v)
+		isMoving := !n.Drain.Done && r.RestartVm == "" && (copies.Site{Node: view.Node}.IsBeingCopied(v) || cluster.NeedsPlaceOp(view))
 		c := &blixardv1.DrainCopy{Volume: v.Name, Node: n.Name, Moving: isMoving}
 		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
 			c.Target, c.Percent = r.Copies[i].Node, r.Copies[i].Percent

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // A bias makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
@@ -78,6 +79,9 @@ func SmallLimits(c *Config) {
 	c.Mix.Limits = retention.Limits{
 		Answers: chance.Pick(r, 0, 20, 60), Removals: chance.Pick(r, 0, 1, 3, 10), EventBytes: chance.Pick(r, 0, 500, 5000),
 		EventAge: uint64(chance.Pick(r, 0, 20*time.Second)), PerEntry: chance.Pick(r, 0, 2, 4), Repairs: chance.Pick(r, 0, 1, 2),
+		Drains: chance.Pick(r, 0, 1), Generations: chance.Pick(r, 0, 1, 2), Kernels: chance.Pick(r, 0, 1), OpenSessions: chance.Pick(r, 0, 1, 2),
+		StartFailures: chance.Pick(r, 0, 2), RefusedBoots: chance.Pick(r, 0, 2), Orphans: chance.Pick(r, 0, 1),
+		BatchBytes: chance.Pick(r, 0, 300, 3000), FlushBytes: chance.Pick(r, 0, 1, 2000),
 	}
 }
 
@@ -141,6 +145,9 @@ func Resuming(c *Config) {
 	m := c.Mix
 	m.Disaster, m.Quorum, m.Intruders = 1+c.Seed%1000, 0, true
 	m.Safety, m.Afterwards = min(m.Safety, time.Minute), 40*time.Second
+	if m.Deployers > 0 { // a deploy takes longer than a request
+		m.Afterwards = 2 * time.Minute
+	}
 	m.Again = chance.Stream(c.Seed, "again").IntN(3) == 0
 }
 
@@ -272,6 +279,9 @@ func Backups(c *Config) {
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
 	c.enablePoints(r, 2, true, slices.Concat(crashpoint.Uploaded.Names(), crashpoint.Action[vmm.Snapshot].Names())...)
 	c.Mix.Points[crashpoint.SnapshotAdded.Before], c.Mix.Points[crashpoint.SnapshotAdded.After] = true, true // few come that far
+	if r.IntN(2) == 0 {
+		c.Mix.Points[crashpoint.Uploaded.After] = false
+	}
 }
 
 // Intruders has intruders, traitors, and servers that come and go.
@@ -350,6 +360,9 @@ func Deploys(c *Config) {
 	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
 	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 4*time.Minute, false
 	m.Every, m.Longest = max(m.Every, 15*time.Second), min(m.Longest, 30*time.Second)
+	if chance.Stream(c.Seed, "deploys resume").IntN(4) == 0 {
+		Resuming(c)
+	}
 }
 
 // Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.
@@ -358,7 +371,7 @@ func Copies(c *Config) {
 	m, r := c.Mix, chance.Stream(c.Seed, "copies")
 	c.Servers, c.Hosts, c.Spares = chance.Pick(r, 1, 3, 3, 3), 1+r.IntN(2), 1
 	m.Copies, m.Clients, m.Containers, m.Think, m.Safety = 2, 1, r.IntN(4)/3, time.Duration(1+r.IntN(3))*time.Second, 2*time.Minute
-	m.CopyStreams, m.CopyFails = chance.Pick(r, 0, 0.003, 0.02), chance.Pick(r, 0, 0.003, 0.02)
+	m.CopyStreams, m.CopyFails = chance.Pick(r, 0, 0.003, 0.02), chance.Pick(r, 0, 0.003, 0.02, 0.04)
 	m.Every, m.Longest = time.Duration(3+r.IntN(10))*time.Second, chance.Pick(r, 5*time.Second, time.Minute)
 	m.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
 	for _, name := range []string{
@@ -384,12 +397,16 @@ func shimCrashes(c *Config) {
 		names = append(names, crashpoint.Shim[k].Names()...)
 	}
 	c.enablePoints(r, 3, false, names...)
+	c.Mix.Points[crashpoint.Shim[shim.Signal].After] = false // few come that far
 }
 
 // orderCrashes crashes a daemon once at each point around the orders for a VM.
 func orderCrashes(c *Config) {
-	names := slices.Concat(crashpoint.Order.Names(), crashpoint.Action[vmm.Build].Names(), crashpoint.Action[vmm.Start].Names())
-	c.enablePoints(chance.Stream(c.Seed, "orders"), 1, false, append(names, crashpoint.Action[vmm.Remove].Names()...)...)
+	names := crashpoint.Order.Names()
+	for _, v := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Remove, vmm.Rebind} {
+		names = append(names, crashpoint.Action[v].Names()...)
+	}
+	c.enablePoints(chance.Stream(c.Seed, "orders"), 1, false, names...)
 	c.Mix.CrashGap = time.Second
 }
 

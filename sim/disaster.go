@@ -114,6 +114,7 @@ func (s *Simulation) resumeFaults(length time.Duration) {
 	s.TraceText(nil, "faults begin again")
 	s.CountEvent("Resumed")
 	s.Clients.Resume()
+	s.resumeDeploys()
 	s.Faults.Resume()
 	s.RunLater(chance.Uniform(chance.Stream(s.config.Mix.Disaster, "next backup"), 0, length), s.TakeBackup)
 	if s.RunFor(length); !s.IsOver() {

@@ -21,9 +21,10 @@ type Simulation struct {
 	Faults   *fault.Injector
 	Checkers *check.Checkers
 
-	config      Config
-	foundedAt   int64
-	lastUnready uint64 // the node that isFormed last found not ready
+	config        Config
+	resumeDeploys func()
+	foundedAt     int64
+	lastUnready   uint64 // the node that isFormed last found not ready
 }
 
 // New returns a simulation whose machines are off. The caller must close the simulation.
@@ -94,7 +95,7 @@ func (s *Simulation) runSafetyPhase() {
 	s.Phase, s.foundedAt = world.Safety, s.Now
 	s.TraceText(nil, "faults begin")
 	s.Clients.Start()
-	deployer.Start(s.World, s.Clients)
+	s.resumeDeploys = deployer.Start(s.World, s.Clients)
 	s.Checkers.StartWatcher()
 	s.Faults.Start()
 	mix := s.config.Mix

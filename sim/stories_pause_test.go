@@ -107,7 +107,7 @@ func TestFullDiskPausesVM(t *testing.T) {
 	if st := s.View().VM("a").Status; st.Reason != vmm.DiskFull || st.Message == "" {
 		t.Errorf("the status is %v", st)
 	}
-	if e, _ := s.View().Explain("a"); !strings.Contains(e.GetSummary(), "disk of its host is full") {
+	if e, _ := s.View().Explain("a", 0); !strings.Contains(e.GetSummary(), "disk of its host is full") {
 		t.Errorf("explain: %s", e.GetSummary())
 	}
 	s.AwaitRunning("a")

@@ -51,7 +51,7 @@ func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	if n.Host.Epoch != 1 || n.Host.RefusedBoot != host.BootID {
 		t.Fatalf("epoch %d, refused boot %q", n.Host.Epoch, n.Host.RefusedBoot)
 	}
-	explained, _ := v.Explain("db")
+	explained, _ := v.Explain("db", 0)
 	for where, said := range map[string]string{
 		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message,
 		"node get": v.Unready(n), "cluster status": host.Daemon.Node.Status().Refusal,

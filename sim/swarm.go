@@ -117,7 +117,7 @@ func baseProfile(seed uint64) Config {
 		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: map[string]int{}},
 		Safety:   time.Minute,
 	}
-	mix.Quorum = drawQuorum(seed)
+	mix.Quorum, mix.Accounts = drawQuorum(seed), true
 	for _, name := range fault.Names {
 		mix.Weights[name] = 1
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/rights"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -27,7 +28,12 @@ func subscribeTrials(w Site) {
 		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
 			if seen = index; r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
 				w.Checks["trials"]++
-				try(w, f.State.Freeze(), drawOp(r, f.State))
+				if users := f.State.Users(); len(users) > 0 && r.IntN(4) == 0 {
+					role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
+					tryAs(w, f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
+				} else {
+					try(w, f.State.Freeze(), drawOp(r, f.State))
+				}
 			}
 		}
 	})
@@ -42,6 +48,13 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 		&logv1.CordonOp{Name: node, Cordoned: toss()}, &logv1.DrainOp{Name: node, StopLocal: toss(), Parallel: r.Uint32N(3)},
 		&logv1.RestoreNodeOp{Name: node}, &logv1.ConfirmOffOp{Name: node},
 		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss()},
+		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: 1 << r.IntN(22)}, Host: chance.Pick(r, "", node), Written: toss()},
+	}
+	if n := pick(r, s.Networks); n != nil {
+		ops = append(ops, &logv1.DeleteNetworkOp{Name: n.Name})
+	}
+	if secret := pick(r, slices.Values(cluster.Secrets(s))); secret != nil {
+		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
 	}
 	if vm := pick(r, func(f func(*logv1.VM) bool) { s.VMs("", f) }); vm != nil {
 		name, grace := vm.Name, chance.Pick(r, nil, new(uint32(500)))
@@ -50,11 +63,16 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 			&logv1.PauseOp{Name: name, Paused: toss()}, &logv1.DeleteVMOp{Name: name, Volumes: toss(), KeepDisks: toss(), StopGraceMs: grace},
 			&logv1.MigrateVMOp{Name: name, Offline: toss(), To: chance.Pick(r, "", node)}, &logv1.CancelMigrationOp{Name: name},
 			&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration}, &logv1.CreateSnapshotOp{Name: "trial", Vm: name},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name})
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}, &logv1.RollbackVMOp{Name: name},
+			&logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"memory_mib"}, Spec: &logv1.VMSpec{MemoryMib: 100 << r.IntN(10)}})
+		if len(vm.Disks) > 0 {
+			ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{chance.Pick(r, vm.Disks...).Name}})
+		}
 	}
 	if v := pick(r, s.Volumes); v != nil {
 		ops = append(ops, &logv1.DeleteVolumeOp{Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: v.Spec.SizeMib + r.Uint64N(3) - 1},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: v.Name})
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: 1 << r.IntN(22)},
+			&logv1.SetCopiesOp{Name: v.Name, Copies: 1 + r.Uint32N(3)}, &logv1.RecoverVolumeOp{Name: v.Name, From: node})
 	}
 	if p := pick(r, s.Snapshots); p != nil {
 		ops = append(ops, &logv1.DeleteSnapshotOp{Name: p.Name}, &logv1.RestoreSnapshotOp{Name: p.Name},
@@ -74,14 +92,35 @@ func pick[T any](r *rand.Rand, all func(func(*T) bool)) *T {
 	return nil
 }
 
-// try applies an operation to a copy of the newest state.
-func try(w Site, fork *cluster.State, op proto.Message) {
-	last, cmd := fork.Meta(), client.NewOperation(op).Command
-	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", last.Applied, 0), []byte{1}
-	cmd.LoggedTime, cmd.WallTime = last.LoggedTime+1, w.Now
+// nextCommand returns the command of an operation, for the next entry of a state.
+func nextCommand(w Site, s *cluster.State, op proto.Message) *logv1.Command {
+	cmd := client.NewOperation(op).Command
+	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", s.Revision(), 0), []byte{1}
+	cmd.LoggedTime, cmd.WallTime = s.Meta().LoggedTime+1, w.Now
 	if cmd.GetTagOnly() != nil {
 		cmd.Tags = &logv1.TagChange{Labels: map[string]string{"trial": "yes"}}
 	}
+	return cmd
+}
+
+// tryAs gives a user a role in a copy of the newest state, and checks whether the user may send an operation.
+func tryAs(w Site, fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
+	last := fork.Meta()
+	if user.Key == "" || cluster.NeedsPlaceOp(fork) { // the first entry would change the records
+		return
+	}
+	fork.Apply(last.Applied+1, last.AppliedTerm, nextCommand(w, fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
+	cmd := nextCommand(w, fork, op)
+	cmd.Principal, cmd.Credential = user.Name, &logv1.Credential{Key: user.Key}
+	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
+	if promise, why := rights.CheckRole(*w.Before, cmd, role, resp.Error); promise != "" {
+		w.FailRun(Tried, "after index %d: %s %v %s", last.Applied, client.OpName(cmd), op, why)
+	}
+}
+
+// try applies an operation to a copy of the newest state.
+func try(w Site, fork *cluster.State, op proto.Message) {
+	last, cmd := fork.Meta(), nextCommand(w, fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
 	e := &entry{before: *w.Before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
 	_, why := refusals.Check(e.before, cmd, resp.Error)

@@ -263,7 +263,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		}
 	case newest.WaitsForPlacement(vm):
 		if !w.fitsNowhere(v, vm, false) {
-			e, _ := v.Explain(vm.Name)
+			e, _ := v.Explain(vm.Name, 0)
 			return at(fmt.Sprint("waits, and a host has room: ", e.Verdicts))
 		}
 	case n == 0 && st.GetReason() == "DiskMissing" && w.disks.lacksDisk(w, vm): // its owner is to decide

@@ -92,7 +92,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	case !vm.Run:
 		return "is stopped, and has not left its host, which is drained"
 	case !w.fitsNowhere(v, vm, false):
-		e, _ := v.Explain(vm.Name)
+		e, _ := v.Explain(vm.Name, 0)
 		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", p.Node, e.Verdicts)
 	}
 	return ""

@@ -58,7 +58,7 @@ func checkQueries(w *env, v *cluster.State) {
 // runQueries checks and returns the answers about the first VMs and hosts.
 func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 	v.VMs("", func(vm *logv1.VM) bool {
-		e, _ := v.Explain(vm.Name)
+		e, _ := v.Explain(vm.Name, []int{0, 0, 0, 2}[vm.Revision%4])
 		reason := vm.Status.GetReason()
 		waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
 		for _, verdict := range e.Verdicts {
@@ -70,42 +70,44 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 		answers = append(answers, e)
 		return len(answers) < maxQueried
 	})
-	hosts := 0
+	var hosts []*logv1.Node
 	v.Nodes(func(n *logv1.Node) bool {
 		if n.Host == nil {
 			return true
 		}
-		for _, move := range w.predictDrain(v, n) {
+		hosts = append(hosts, n)
+		for _, move := range w.predictDrain(v, hosts[max(0, len(hosts)-1-int(n.Revision%2)):]) {
 			answers = append(answers, move)
 		}
 		g := &logv1.Grant{NodeId: n.Id, Preparations: v.Preparations(n.Id), Snapshots: v.KeptSnapshots(n.Id)}
 		g.To, g.Assignments = v.Assignments(n.Id, 0)
 		g.VolumeRevision, g.Volumes = v.VolumeOrders(n.Id)
 		answers = append(answers, g)
-		hosts++
-		return hosts < maxQueried
+		return len(hosts) < maxQueried
 	})
 	return answers
 }
 
-// predictDrain checks and returns the dry run of a host's drain.
-func (w *env) predictDrain(v *cluster.State, n *logv1.Node) []*logv1.DrainMove {
+// predictDrain checks and returns the dry run of a drain of some hosts.
+func (w *env) predictDrain(v *cluster.State, hosts []*logv1.Node) []*logv1.DrainMove {
 	var listed, placed []string
-	moves := v.DrainMoves(n.Id%2 == 0, n)
+	moves := v.DrainMoves(hosts[0].Id%2 == 0, hosts...)
 	for _, move := range moves {
-		listed = append(listed, move.Vm)
+		listed = append(listed, move.From+"/"+move.Vm)
 		to := v.NodeByName(move.Node)
-		if move.From != n.Name || move.Message == "" || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (to == n || to.GetCordoned()) {
-			w.FailRun(explained, "index %d: the dry run of a drain of %s has %v", v.Revision(), n.Name, move)
+		if move.Message == "" || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (slices.Contains(hosts, to) || to.GetCordoned()) {
+			w.FailRun(explained, "index %d: the dry run of a drain of %d hosts has %v", v.Revision(), len(hosts), move)
 		}
 	}
-	v.Placed(n.Id, func(vm *logv1.VM) bool {
-		placed = append(placed, vm.Name)
-		return true
-	})
+	for _, n := range hosts {
+		v.Placed(n.Id, func(vm *logv1.VM) bool {
+			placed = append(placed, n.Name+"/"+vm.Name)
+			return true
+		})
+	}
 	slices.Sort(listed)
 	if slices.Sort(placed); !slices.Equal(listed, placed) {
-		w.FailRun(explained, "index %d: the dry run of a drain lists %v, and %s has %v", v.Revision(), listed, n.Name, placed)
+		w.FailRun(explained, "index %d: the dry run of a drain lists %v, want %v", v.Revision(), listed, placed)
 	}
 	return moves
 }

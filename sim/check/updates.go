@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
@@ -28,8 +29,6 @@ type updatesChecker struct {
 const (
 	asWritten = "a VM has the spec that was written"
 	rollsBack = "a rollback restores the previous spec"
-	// maxHistory is how many specs a VM can go back.
-	maxHistory = 5
 )
 
 func (ck *updatesChecker) subscribe(w *env) {
@@ -123,7 +122,7 @@ func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 		list = slices.Delete(list, restored, restored+1)
 	}
 	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
-	ck.history[was.Uid] = list[max(0, len(list)-maxHistory):]
+	ck.history[was.Uid] = list[max(0, len(list)-retention.Current().Generations):]
 }
 
 // hasUpdate reports whether an update has changed the fields that it names, and no others. Messages

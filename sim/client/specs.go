@@ -48,6 +48,9 @@ func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	}
 	if r.IntN(3) == 0 {
 		s.Devices = append(s.Devices, &logv1.DeviceRequest{Kind: world.DeviceKind, Count: uint32(1 + r.IntN(2))})
+		if r.IntN(4) == 0 {
+			s.Devices = append(s.Devices, &logv1.DeviceRequest{Kind: world.OtherDeviceKind})
+		}
 	}
 }
 

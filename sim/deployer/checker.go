@@ -163,10 +163,24 @@ func (d *Deploy) checkResult(view *cluster.State) {
 			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
 				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.session, d.Source, vm.Name, versionOf(vm.Spec))
 			}
+			d.checkGuest(view, vm)
 		}
 		return true
 	})
 	if missing != 0 && !d.Options.Down {
 		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.session, d.Source, missing)
+	}
+}
+
+// checkGuest checks that a successful deploy has left no guest with another version on the host of a VM.
+func (d *Deploy) checkGuest(view *cluster.State, vm *logv1.VM) {
+	w := d.user.w
+	for _, g := range w.RunningGuests[vm.Uid] {
+		isOld := slices.ContainsFunc(view.History(vm.Name), func(old *logv1.Generation) bool {
+			return old.SpecGeneration == g.Dir.SpecGeneration && versionOf(old.Spec) != versionOf(vm.Spec)
+		})
+		if isOld && !g.Dying && g.Instance.Index == vm.Placement.GetIncarnation().GetIndex() && !d.leavesStopped(vm) {
+			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d", d.session, g.Machine.Name, vm.Name, g.Dir.SpecGeneration)
+		}
 	}
 }

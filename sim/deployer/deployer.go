@@ -59,11 +59,14 @@ type User struct {
 // NewUser returns the user with a number.
 func NewUser(w *world.World, pool *client.Pool, number int) *User {
 	world.Observe(w, func(e world.GuestStarted) { breakGuest(w, e.Guest) })
-	return &User{w: w, begin: pool.NewCaller(number, fmt.Sprint("deployer", number))}
+	u := &User{w: w, begin: pool.NewCaller(number, fmt.Sprint("deployer", number))}
+	world.Observe(w, func(world.ClusterLost) { u.revision = 0 })
+	return u
 }
 
-// Start starts the users of the workload. They deploy the same fleet until the world is healed.
-func Start(w *world.World, pool *client.Pool) {
+// Start starts the users of the workload. They deploy the same fleet until the world is healed, and again after each call of resume.
+func Start(w *world.World, pool *client.Pool) (resume func()) {
+	var idle []func()
 	for i := range pool.Workload.Deployers {
 		u, r := NewUser(w, pool, i), w.Stream(fmt.Sprint("deploys", i))
 		var source Source
@@ -79,10 +82,18 @@ func Start(w *world.World, pool *client.Pool) {
 			w.RunLater(chance.Exponential(r, 3*time.Second, 20*time.Second), func() {
 				if w.Phase == world.Safety {
 					u.Begin(d)
+				} else {
+					idle = append(idle, next)
 				}
 			})
 		}
 		next()
+	}
+	return func() {
+		for _, next := range idle {
+			next()
+		}
+		idle = nil
 	}
 }
 

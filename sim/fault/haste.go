@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/command"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
@@ -51,6 +52,12 @@ func (in *Injector) startAmbushes() {
 	world.Observe(w.World, func(e client.OperationEnded) {
 		op := e.Operation
 		m, rate := w.ByID(op.VM.GetPlacement().GetNodeId()), in.schedule.Ambush
+		if v := w.Newest.Volumes[subjectVolume(op)]; v != nil { // the writer, or a host with a copy
+			m = w.ByID(v.NodeId)
+			if len(v.Copies) > 0 && r.IntN(2) == 0 {
+				m = w.ByID(chance.Pick(r, v.Copies...).NodeId)
+			}
+		}
 		if op.Node != nil { // commands about nodes are rare
 			m, rate = w.ByID(op.Node.Id), 5*rate
 		}
@@ -59,7 +66,15 @@ func (in *Injector) startAmbushes() {
 		}
 		next = w.Now + int64(ambushGap)
 		node, length := chance.Pick(r, m, m, cmp.Or(w.Leader(), m)).Number(), drawer{r, in.schedule, 0}.drawDuration()
-		f := chance.Pick[Fault](r, Crash{node, length}, PowerLoss{node, length}, Isolate{node, length})
+		f := chance.Pick[Fault](r, Crash{node, length}, PowerLoss{node, length}, Isolate{node, length}, Reboot{node, length})
 		w.ScheduleFault(chance.Exponential(r, 20*time.Millisecond, time.Second), func() { in.runStep(f) })
 	})
+}
+
+// subjectVolume returns the name of the volume that an operation has changed, or "".
+func subjectVolume(op *client.Operation) string {
+	if kind, name := command.Subject(op.Command); kind == logv1.Kind_KIND_VOLUME && op.Error == nil {
+		return name
+	}
+	return ""
 }

@@ -169,6 +169,7 @@ func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
 			if _, gone := k.w.DrawFailpoint("CopyGone", m.Place(), k.w.Rates.CopyFails, 0, 0); gone {
 				k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is gone", v.Copy, v.Name, v.UID))
 				delete(m.Volumes, v.UID)
+				world.Emit(k.w, world.VolumeVanished{UID: v.UID})
 				m.Daemon.ScheduleReconcile(chance.Uniform(f.rand, time.Millisecond, 30*time.Second))
 			}
 		}

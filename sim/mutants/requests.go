@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/refusals"
 	"github.com/blixard/blixard/sim/rights"
+	"github.com/blixard/blixard/sim/watcher"
 )
 
 // requestBugs leave the records consistent. Only a comparison with the requests, or with what was possible, shows them.
@@ -20,6 +21,13 @@ var requestBugs = []Mutant{
 	},
 	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
 	{Name: "CopiesNeedSpareHost", What: "two copies need three hosts", Caught: []string{refusals.Accepted}, Harder: sim.Copies},
+	{Name: "DeletedNetworkKeepsRange", What: "the range of a deleted network stays in use", Caught: []string{refusals.Accepted}, Harder: sim.Exploring},
+	{Name: "NewLabelsNotIndexed", What: "a list finds a VM by its first labels", Caught: []string{watcher.ReadsOptions}, Harder: sim.Exploring},
+	{Name: "GrowingVolumeIsLost", What: "a volume is shown as lost until it has grown", Caught: []string{needless.NotBlamed}, Harder: sim.Copies},
+	{
+		Name: "DrainsAwaitOtherEntry", What: "the leader proposes no step for many drains", Caught: []string{atRest},
+		Harder: func(c *sim.Config) { only(c, "Drained"); c.Hosts, c.Mix.Drains = 4, -1 },
+	},
 	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
 	{
 		Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created",

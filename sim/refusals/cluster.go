@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
@@ -19,6 +20,7 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.settings(op.Settings)
 	case *logv1.SessionOp:
 		p.must(text.SessionEnded, !op.End && p.hasEnded(op.Id))
+		p.must(text.TooManySessions, op.Id == 0 && newest.Count(p.Records, func(*logv1.Session) bool { return true }) >= retention.Current().OpenSessions)
 		p.must(text.LockHeld, op.Id == 0 && op.Lock != "" && newest.Any(p.Records, func(s *logv1.Session) bool { return s.Lock == op.Lock && !s.Ended }))
 	case *logv1.PutSecretOp:
 		p.must(text.SecretExists, !op.Replace && newest.Named[*logv1.Secret](p.Records, op.Name) != nil)

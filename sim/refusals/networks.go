@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -35,15 +36,34 @@ func (p *prediction) networkOp(op proto.Message) {
 		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
 		p.must(text.FloatingExists, f != nil && f.UsedBy == "")
 		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
-		for _, t := range []*text.Template{text.FloatingOfNode, text.FloatingAdvertised, text.FloatingNoHost, text.FloatingReserved} {
-			p.may(t, true) // the checker floating compares the addresses with the machines
-		}
+		p.floating(op.Address)
 	case *logv1.DeleteFloatingAddressOp:
 		p.must(text.FloatingNotFound, newest.Named[*logv1.FloatingAddress](p.Records, op.Address) == nil)
 		p.may(text.FloatingHasPorts, newest.Any(p.Records, func(vm *logv1.VM) bool {
 			return publishes(vm, func(o *logv1.PortForward) bool { return o.Address == op.Address })
 		}))
 	}
+}
+
+// floating has the refusals that compare a new floating address with the subnets of the nodes.
+func (p *prediction) floating(address string) {
+	a, _ := netip.ParseAddr(address)
+	has := func(n *logv1.Node, matches func(netip.Prefix) bool) bool {
+		return !n.Lost && slices.ContainsFunc(slices.Concat(n.MachineAddresses, n.Host.GetNetwork().GetAddresses()), func(own string) bool {
+			subnet, _ := netip.ParsePrefix(own)
+			return subnet.Contains(a) && matches(subnet)
+		})
+	}
+	anyHas := func(matches func(netip.Prefix) bool) bool {
+		return newest.Any(p.Records, func(n *logv1.Node) bool { return has(n, matches) })
+	}
+	p.must(text.FloatingOfNode, anyHas(func(s netip.Prefix) bool { return s.Addr() == a }))
+	p.may(text.FloatingOfNode, newest.Any(p.Records, func(n *logv1.Node) bool { return strings.Contains(n.Address, address) }))
+	p.may(text.FloatingReserved, anyHas(func(s netip.Prefix) bool { return !s.Contains(a.Prev()) || !s.Contains(a.Next()) }))
+	p.must(text.FloatingNoHost, !anyHas(func(netip.Prefix) bool { return true }))
+	p.may(text.FloatingNoHost, !newest.Any(p.Records, func(n *logv1.Node) bool {
+		return takesVMs(n) && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT && has(n, func(netip.Prefix) bool { return true })
+	}))
 }
 
 func (p *prediction) overlapsNetwork(cidr string) bool {
@@ -87,22 +107,36 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		rule(text.PortsOnBridge, len(w.Ports) > 0 && n.GetSpec().GetBridge() != "")
 		rule(text.PortsOnInternal, len(w.Ports) > 0 && n.GetSpec().GetInternal())
 		for _, port := range w.Ports {
-			p.port(vm, port)
+			p.port(vm, spec, port)
 		}
 	}
 }
 
-func (p *prediction) port(vm *logv1.VM, port *logv1.PortForward) {
+func (p *prediction) port(vm *logv1.VM, spec *logv1.VMSpec, port *logv1.PortForward) {
 	overlaps := func(first, count uint32) bool {
 		return first < port.HostPort+max(port.Count, 1) && port.HostPort < first+max(count, 1)
 	}
 	p.may(text.PortIsPublished, !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
 		return o.Uid != vm.Uid && !o.Deallocated && !o.Deleting && publishes(o, func(o *logv1.PortForward) bool { return overlaps(o.HostPort, o.Count) })
 	}))
+	p.must(text.PortIsPublished, vm.Uid == "" && !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
+		return !o.Deallocated && !o.Deleting && (spec.Service == "" || spec.Service != o.Spec.Service) && publishes(o, func(o *logv1.PortForward) bool {
+			return overlaps(o.HostPort, o.Count) && vmspec.ProtocolOf(o) == vmspec.ProtocolOf(port) && (o.Address == port.Address || o.Address == "")
+		})
+	}))
 	p.may(text.PortIsAllowed, newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
 		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return overlaps(r.Port, r.Count) })
 	}))
 	p.may(text.PortIsPrivileged, p.cmd.Credential != nil && port.HostPort < p.Meta().Settings.GetUnprivilegedPortStart())
 	p.may(text.PortAddressUnknown, port.Address != "")
-	p.may(text.PortOfNode, true) // the checker routes compares the ports with the machines
+	p.must(text.PortOfNode, vm.Uid == "" && p.hasNodePort(overlaps))
+	p.may(text.PortOfNode, p.hasNodePort(overlaps))
+}
+
+func (p *prediction) hasNodePort(overlaps func(first, count uint32) bool) bool {
+	return newest.Any(p.Records, func(n *logv1.Node) bool {
+		api, _ := strconv.Atoi(n.Address[strings.LastIndexByte(n.Address, ':')+1:])
+		tunnel := n.Host.GetNetwork().GetPort()
+		return !n.Lost && (api != 0 && overlaps(uint32(api), 1) || tunnel != 0 && overlaps(tunnel, 1))
+	})
 }

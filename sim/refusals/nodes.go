@@ -3,6 +3,7 @@ package refusals
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -90,6 +91,7 @@ func (p *prediction) join(op *logv1.AddNodeOp) {
 	p.must(text.LevelTooLow, op.Level < p.Meta().Settings.Level)
 	p.may(text.NodeAddressInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Address == op.Address }))
 	p.may(text.FloatingOfMachine, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return slices.Contains(op.Routes, f.Address+"/32") }))
+	p.may(text.FloatingAdvertised, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }))
 	p.may(text.RouteOverlaps, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
 }
 

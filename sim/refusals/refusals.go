@@ -6,7 +6,7 @@
 //	may(reason, condition)    the request has this reason only if the condition holds
 //
 // A request without a possible refusal must be accepted. If several apply, the cluster may return any of them.
-// Refusals that depend on the scheduler use may, because the checkers of placements judge a wrong acceptance.
+// A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements judge the other obstacles.
 // Package rights predicts the refusals for roles. Errors that depend only on the request are left to unit tests.
 package refusals
 

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -22,10 +23,13 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.must(text.VolumeExists, v != nil && !v.Deleting)
 		p.must(text.VolumeStillDeleting, v.GetDeleting())
 		p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopies()))
-		if p.may(text.NoRoomForVolume, op.Host == "" && op.Written); op.Host != "" {
+		needsHost := op.Host == "" && op.Written
+		mib := fit.ReservedMiB(&logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.LayerOvercommitMilli}, op.Spec.GetSizeMib())
+		p.must(text.NoRoomForVolume, needsHost && !newest.Any(p.Records, func(n *logv1.Node) bool { return takesVMs(n) && mib <= freeMiB(n) }))
+		if p.may(text.NoRoomForVolume, needsHost && op.Beside != nil); op.Host != "" {
 			n := p.node(op.Host)
 			p.must(text.VolumeHostUnready, n.GetHost().GetFacts() == nil)
-			p.may(text.NotEnoughDisk, op.Spec.GetSizeMib() > freeMiB(n))
+			p.must(text.NotEnoughDisk, mib > freeMiB(n))
 		}
 	case *logv1.GrowVolumeOp:
 		v := p.changedVolume(op.Name)
@@ -35,6 +39,7 @@ func (p *prediction) volumeOp(op proto.Message) {
 		}
 		p.must(text.VolumeLost, isLost(v))
 		p.must(text.VolumeMoving, isArriving(v))
+		p.must(text.NotEnoughDisk, p.Node(v.NodeId) != nil && fit.ReservedMiB(v, op.SizeMib)-fit.ReservedMiB(v, size) > freeMiB(p.Node(v.NodeId)))
 		p.may(text.NotEnoughDisk, newest.Any(p.Records, func(n *logv1.Node) bool {
 			return (n.Id == v.NodeId || copies.On(v, n.Id) != nil) && op.SizeMib-size > freeMiB(n)
 		}))
@@ -168,14 +173,17 @@ func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapsho
 }
 
 func (p *prediction) upload(op *logv1.AddSnapshotOp) {
+	size := vmspec.SnapshotMiB(op.Spec)
 	suits := func(n *logv1.Node) bool { return hasHypervisor(n, op.Hypervisor, op.Version) }
 	if p.may(text.SpecWithoutSnapshots, op.Spec.GetImage() == nil || vmspec.WhyNoSnapshot(op.Spec) != ""); op.Host != "" {
 		p.must(text.MemoryNeedsHypervisor, !suits(p.node(op.Host)))
-		p.may(text.NotEnoughDisk, true)
+		p.must(text.NotEnoughDisk, size > freeMiB(p.NodeByName(op.Host)))
+		p.may(text.NotEnoughDisk, 2*size > freeMiB(p.NodeByName(op.Host))) // a clone needs the disks once more
 		return
 	}
 	p.must(text.NoHostWithHypervisor, !newest.Any(p.Records, suits))
-	p.may(text.NoRoomForUpload, true)
+	p.must(text.NoRoomForUpload, !newest.Any(p.Records, func(n *logv1.Node) bool { return suits(n) && takesVMs(n) && size <= freeMiB(n) }))
+	p.may(text.NoRoomForUpload, newest.Any(p.Records, suits)) // a clone must fit the host too
 }
 
 func hasHypervisor(n *logv1.Node, kind logv1.Hypervisor, version string) bool {

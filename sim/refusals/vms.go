@@ -158,7 +158,11 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *logv1.VMSpec) {
 	rule(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 	p.may(text.VolumesWhileMoving, vm.Migration.GetOther() != nil && (len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetContainer() != nil))
 	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
-	p.may(text.UpdateDoesNotFit, vm.Placement != nil)
+	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
+		grows := !vm.Deallocated && spec.GetFlake() == nil && spec.GetMemoryMib() > vm.Spec.MemoryMib
+		p.must(text.UpdateDoesNotFit, grows && p.cannotFit(host, spec, vm.Placement))
+		p.may(text.UpdateDoesNotFit, !p.surelyFits(host, spec, vm.Placement))
+	}
 	p.may(text.NetworkBeforeSettled, p.Meta().Unsettled && vm.Placement != nil && len(spec.GetNetworks()) > 0)
 	p.may(text.CopiesNeedDisks, vm.Searching || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.TakeOver != "" }))
 	p.may(text.NotEnoughDisk, vm.Placement != nil || len(vm.Volumes) > 0)
@@ -234,7 +238,11 @@ func (p *prediction) start(vm *logv1.VM) {
 		p.must(text.VolumeWritten, p.isTaken(p.Volume(h.Volume), started, h.ReadOnly))
 	}
 	p.interfaces(started, vm.Spec, p.may)
-	p.may(text.StartDoesNotFit, vm.Placement != nil)
+	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
+		p.must(text.StartDoesNotFit, !p.hasFree(host, vm.Spec, nil))
+		p.may(text.StartDoesNotFit, vm.Spec.GetProcess() == nil || freeMiB(host) == 0 ||
+			slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool { return !p.hasFree(host, g.Spec, nil) }))
+	}
 }
 
 func (p *prediction) newDisks(vm *logv1.VM, names []string) {
@@ -261,15 +269,21 @@ func (p *prediction) targetHost(name string) *logv1.Node {
 
 func (p *prediction) move(op *logv1.MigrateVMOp) {
 	vm := p.VM(op.Name)
-	from := p.Node(vm.GetPlacement().GetNodeId())
+	if vm == nil {
+		return
+	}
+	from := p.Node(vm.Placement.GetNodeId())
+	mayFit := func(n *logv1.Node) bool { return n != from && takesVMs(n) && !p.cannotFit(n, vm.Spec, nil) }
+	isQuiet := op.Offline && len(p.History(op.Name)) == 0 && !newest.Any(p.Records, func(o *logv1.VM) bool { return o.Placement.GetLeaving() })
+	fits := func(n *logv1.Node) bool { return isQuiet && mayFit(n) && p.surelyFits(n, vm.Spec, nil) }
 	if op.To != "" {
 		to := p.targetHost(op.To)
 		p.must(text.AlreadyThere, to != nil && to == from)
-		p.must(text.HostUnfitForMove, !takesVMs(to))
+		p.must(text.HostUnfitForMove, !mayFit(to))
+		p.may(text.HostUnfitForMove, !fits(to))
 	}
-	p.may(text.HostUnfitForMove, op.To != "")
-	p.must(text.NoHostForMove, op.To == "" && !newest.Any(p.Records, func(n *logv1.Node) bool { return n != from && takesVMs(n) }))
-	p.may(text.NoHostForMove, op.To == "")
+	p.must(text.NoHostForMove, op.To == "" && !newest.Any(p.Records, mayFit))
+	p.may(text.NoHostForMove, op.To == "" && !newest.Any(p.Records, fits))
 	if p.must(text.CannotMove, !hasLease(from)); from == nil {
 		return
 	}

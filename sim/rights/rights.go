@@ -3,6 +3,7 @@
 package rights
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -154,7 +155,7 @@ func (m *Model) roleOf(before newest.Records, c *logv1.Credential) logv1.Role {
 
 func (m *Model) check(before newest.Records, cmd *logv1.Command, err *logv1.Error) {
 	c, op := cmd.Credential, client.OpName(cmd)
-	isDenied := slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly"}, err.GetReason())
+	isDenied := isDenial(err)
 	if kind := map[string]logv1.TokenKind{"login": logv1.TokenKind_TOKEN_KIND_USER, "add_node": logv1.TokenKind_TOKEN_KIND_NODE}[op]; kind != 0 {
 		switch isOpen := m.token(c.Token).GetKind() == kind; {
 		case !isOpen && !isDenied:
@@ -164,16 +165,29 @@ func (m *Model) check(before newest.Records, cmd *logv1.Command, err *logv1.Erro
 		}
 		return
 	}
-	has := m.roleOf(before, c)
-	if has == admin && !isDenied {
-		return
+	if promise, why := CheckRole(before, cmd, m.roleOf(before, c), err); promise != "" {
+		m.w.FailRun(promise, "%s %s: %v", op, why, cmd)
+	}
+}
+
+func isDenial(err *logv1.Error) bool {
+	return slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly"}, err.GetReason())
+}
+
+// CheckRole compares the answer to a command with the role of its caller, which is 0 for a stranger.
+// CheckRole returns the broken promise and an explanation, or two empty strings.
+func CheckRole(before newest.Records, cmd *logv1.Command, has logv1.Role, err *logv1.Error) (promise, why string) {
+	isDenied := isDenial(err)
+	if has == admin && !isDenied || err.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED { // the id is checked first
+		return "", ""
 	}
 	switch least, enough := needs(before, cmd); {
 	case isDenied && has >= enough:
-		m.w.FailRun(Granted, "%s needs %v, and is denied with %v: %v", op, enough, has, cmd)
+		return Granted, fmt.Sprintf("needs %v, and is denied with %v", enough, has)
 	case !isDenied && has == 0:
-		m.w.FailRun(OnlyMembers, "%s is allowed with the key %q and the token %q", op, c.Key, c.Token)
+		return OnlyMembers, "is allowed for a stranger"
 	case !isDenied && has < least:
-		m.w.FailRun(WithinRights, "%s needs %v, and is allowed with %v: %v", op, least, has, cmd)
+		return WithinRights, fmt.Sprintf("needs %v, and is allowed with %v", least, has)
 	}
+	return "", ""
 }

@@ -87,7 +87,8 @@ func (x *watcher) checkEvents(v *cluster.State) {
 	}
 }
 
-const readsOptions = "a read follows its options"
+// ReadsOptions is the promise about pages, filters and waiting reads.
+const ReadsOptions = "a read follows its options"
 
 // checkPages lists the VMs in pages of a random size, and the events after a revision. Both must agree with a watch.
 func (x *watcher) checkPages(v *cluster.State) {
@@ -101,14 +102,15 @@ func (x *watcher) checkPages(v *cluster.State) {
 			return len(page) < size
 		})
 		if !slices.EqualFunc(page, rest[:size], func(a, b *logv1.VM) bool { return shownOf(v.One(a.Name).VM) == shownOf(b) && a.Name == b.Name }) {
-			x.w.FailRun(readsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", v.Revision(), size, after)
+			x.w.FailRun(ReadsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", v.Revision(), size, after)
 		}
 		rest, after = rest[size:], rest[size-1].Name
 	}
+	x.checkFilters(v)
 	news, ok := v.Since(x.watchedRevision, true)
 	events := slices.Collect(func(yield func(*logv1.Event) bool) { v.Events(x.watchedRevision, yield) })
 	if ok && !slices.Equal(events, news.Events) {
-		x.w.FailRun(readsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(news.Events))
+		x.w.FailRun(ReadsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(news.Events))
 	}
 }
 
@@ -137,7 +139,7 @@ func (x *watcher) pollServer() {
 	x.waiting = attempt
 	w.SendRequest(&world.Request{Server: server, Input: in, Rand: x.rand, OnResponse: func(o world.Response) {
 		if r := o.Reply; r != nil && r.View != nil && in.After != 0 && r.View.Revision() <= in.After && w.Now-sentAt < in.Timeout/2 {
-			w.FailRun(readsOptions, "%s returns revision %d before the timeout, to a read after %d", server.Name, r.View.Revision(), in.After)
+			w.FailRun(ReadsOptions, "%s returns revision %d before the timeout, to a read after %d", server.Name, r.View.Revision(), in.After)
 		}
 		if x.waiting == attempt {
 			x.handlePoll(server, o)

@@ -253,6 +253,8 @@ type (
 		Machine  *Machine
 		Snapshot *Snapshot
 	}
+	// VolumeVanished has a volume of which a fault has taken a file.
+	VolumeVanished struct{ UID string }
 	// SnapshotRestored has a directory whose guest is about to run from a snapshot.
 	SnapshotRestored struct {
 		Machine *Machine
@@ -327,6 +329,7 @@ func (VolumeReceived) isEvent()     {}
 func (VolumeDeleted) isEvent()      {}
 func (SnapshotTaken) isEvent()      {}
 func (SnapshotRestored) isEvent()   {}
+func (VolumeVanished) isEvent()     {}
 func (SnapshotDownloaded) isEvent() {}
 func (SnapshotUploaded) isEvent()   {}
 func (SnapshotDeleting) isEvent()   {}

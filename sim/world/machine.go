@@ -184,6 +184,9 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 	for i := range (m.Index + 1) % 3 {
 		devices = append(devices, &logv1.Device{Kind: DeviceKind, Address: fmt.Sprintf("0000:%02x:00.0", i+1)})
 	}
+	if len(devices) > 0 {
+		devices = append(devices, &logv1.Device{Kind: OtherDeviceKind, Address: "0000:10:00.0"})
+	}
 	return m.removeFeature(&logv1.HostFacts{
 		Capacity: m.Capacity, Devices: devices,
 		Hypervisors: []*logv1.HypervisorFact{
@@ -276,8 +279,8 @@ func (m *Machine) IsOutdated() bool {
 	return number != 0 && !slices.Contains(m.Disk.Starts, number)
 }
 
-// DeviceKind is a kind of device that some hosts have a few of.
-const DeviceKind = "gpu"
+// DeviceKind is a kind of device that some hosts have a few of. They also have one of OtherDeviceKind.
+const DeviceKind, OtherDeviceKind = "gpu", "nic"
 
 // Rate is how fast the machine's clock is, in this boot.
 func (m *Machine) Rate() float64 { return m.Clock.Rate }

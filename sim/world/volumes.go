@@ -197,6 +197,7 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 		if _, gone := w.DrawFailpoint("VolumeGone", m.Place(), w.Rates.VolumeGone, 0, 0); gone {
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
 			w.VanishedVolumes[o.Uid] = v
+			Emit(w, VolumeVanished{o.Uid})
 			delete(m.Volumes, o.Uid)
 		}
 	}

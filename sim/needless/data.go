@@ -1,0 +1,61 @@
+package needless
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Losses checks that the cluster reports data as lost only if its host has not had it. Such a report makes an
+// operator give up data, by 'volume recover' or --new-disks.
+type Losses struct {
+	w      *world.World
+	absent map[string]bool // uids of the disks and volumes that a fault has taken, also for a while
+}
+
+// NewLosses returns the checker of a new world.
+func NewLosses(w *world.World) *Losses {
+	l := &Losses{w, map[string]bool{}}
+	world.Observe(w, func(e world.VolumeVanished) { l.absent[e.UID] = true })
+	world.Observe(w, func(e world.DisksVanishing) {
+		for _, d := range e.Disks {
+			l.absent[d.UID] = true
+		}
+	})
+	return l
+}
+
+// CheckEntry checks the disks and volumes that the newest entry reports as lost.
+func (l *Losses) CheckEntry(before newest.Records, changes []cluster.Change) {
+	const lost = logv1.VolumePhase_VOLUME_PHASE_LOST
+	w := l.w
+	for _, c := range changes {
+		switch is := c.Record.(type) {
+		case *logv1.ClusterVolume:
+			if is.Status.GetPhase() != lost || before.Volume(is.Name).GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY {
+				continue
+			}
+			if m := l.hostOf(is.NodeId, is.Uid); m != nil && m.Volumes[is.Uid] != nil && m.Volumes[is.Uid].Copy == is.Copy && !m.Volumes[is.Uid].Arriving {
+				w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it", c.Index, is.Name, m.Name)
+			}
+		case *logv1.VM:
+			for _, d := range is.Disks {
+				wasThere := func(o *logv1.VMDisk) bool { return o.Uid == d.Uid && o.Missing == "" }
+				if m := l.hostOf(d.NodeId, d.Uid); d.Missing != "" && m.HasDisk(is.Uid, d) && slices.ContainsFunc(before.VM(is.Name).GetDisks(), wasThere) {
+					w.FailRun(NotBlamed, "index %d: the disk %s of %s is shown as missing, and %s has always had it", c.Index, d.Name, is.Name, m.Name)
+				}
+			}
+		}
+	}
+}
+
+// hostOf returns the machine of a member, or nil if a fault has taken the file with a uid.
+func (l *Losses) hostOf(node uint64, uid string) *world.Machine {
+	if n := l.w.Newest.Nodes[node]; n == nil || n.Lost || l.absent[uid] {
+		return nil
+	}
+	return l.w.LiveHost(node)
+}

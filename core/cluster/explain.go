@@ -14,12 +14,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Explain returns the scheduler's current verdict on each host for a VM, and a summary.
+// Explain returns the scheduler's current verdicts for a VM, and a summary. The verdicts are on the oldest maxHosts hosts, or on all with 0.
 //
 // For an unplaced VM, the summary names what the VM waits for. For a placed VM, it gives the reason
 // for the placement, and the most important current condition. A deletion or an unresponsive host
 // replaces that reason. Failed starts on other hosts and a pending resize come last.
-// Only the oldest maxHosts hosts get a verdict, or all with 0.
 func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.Error) {
 	vm := s.VM(name)
 	if vm == nil {

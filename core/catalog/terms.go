@@ -26,6 +26,8 @@ const (
 	CallsPeers Term = "c"
 	// HasOrphans is a term of the hosts with volumes that the state lacks.
 	HasOrphans Term = "o"
+	// HadKeys is a term of the nodes that are or were servers.
+	HadKeys Term = "k"
 	// HasNix is a term of the hosts with Nix.
 	HasNix Term = "x"
 	// ReachesHosts is a term of the networks that may connect to ports of the hosts.
@@ -144,6 +146,7 @@ func appendState(terms []Term, record proto.Message) []Term {
 		terms = appendIf(terms, CallsPeers, isPlaced && (records.IsMigrating(r) || r.Status.GetBuiltGeneration() != r.SpecGeneration))
 		return appendNodes(appendIf(terms, Searching, r.Searching), r.Runner.GetNodes())
 	case *logv1.Node:
+		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
 		return appendIf(appendIf(terms, Searching, r.Host.GetUnsearched()), HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)
 	}
 	return terms

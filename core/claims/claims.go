@@ -6,7 +6,6 @@ package claims
 
 import (
 	"iter"
-	"maps"
 	"slices"
 	"strings"
 
@@ -32,6 +31,7 @@ type Site struct {
 type Ledger struct {
 	Site
 	claims   map[uint64]claim
+	ranked   []rank                        // the hosts with claims, ascending
 	replicas map[string][]schedule.Replica // by service
 }
 
@@ -42,6 +42,18 @@ type claim struct {
 	instances uint32
 	ports     []schedule.Taken
 	devices   []schedule.Devices
+}
+
+// rank is the position of a host among the others.
+type rank struct {
+	key string // schedule.Host.Key
+	id  uint64
+}
+
+// withRank inserts a host into a sorted list, which it modifies.
+func withRank(list []rank, h *schedule.Host) []rank {
+	i, _ := slices.BinarySearchFunc(list, h.Key(), func(r rank, key string) int { return strings.Compare(r.key, key) })
+	return slices.Insert(list, i, rank{h.Key(), h.ID})
 }
 
 // New returns a ledger without claims.
@@ -77,25 +89,27 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 // accepts limits the hosts, and may be nil.
 func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, func(yield func(*schedule.Host) bool) {
-		own := vm.Placement.GetNodeId() // the index counts the VM's own ports and devices as taken
-		ids := slices.AppendSeq([]uint64{own}, maps.Keys(l.claims))
-		slices.Sort(ids)
-		claimed := l.emptiestFirst(slices.Compact(ids), need, vm.Uid)
+		own, claimed := vm.Placement.GetNodeId(), l.ranked // the index counts the VM's own ports and devices as taken
+		if _, isClaimed := l.claims[own]; !isClaimed && candidate.IsSchedulable(l.Node(own)) {
+			claimed = withRank(slices.Clone(claimed), l.Host(own, need, vm.Uid))
+		}
+		yieldClaimed := func(below string) bool {
+			for ; len(claimed) > 0 && claimed[0].key < below; claimed = claimed[1:] {
+				if id := claimed[0].id; candidate.IsSchedulable(l.Node(id)) && !yield(l.Host(id, need, vm.Uid)) {
+					return false
+				}
+			}
+			return true
+		}
 		for id := range l.Hosts.Fitting(&need) {
 			if _, isClaimed := l.claims[id]; isClaimed || id == own {
 				continue
 			}
-			h := l.Host(id, need, vm.Uid)
-			for ; len(claimed) > 0 && claimed[0].Key() < h.Key(); claimed = claimed[1:] {
-				if !yield(claimed[0]) {
-					return
-				}
-			}
-			if !yield(h) {
+			if h := l.Host(id, need, vm.Uid); !yieldClaimed(h.Key()) || !yield(h) {
 				return
 			}
 		}
-		slices.Values(claimed)(yield)
+		yieldClaimed(strings.Repeat("\xff", 16))
 	})
 }
 
@@ -133,6 +147,8 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 	for _, p := range need.Ports {
 		c.ports = append(c.ports, schedule.Taken{Port: p, By: vm.Name})
 	}
+	h.Used, h.Instances = c.used, c.instances
+	l.ranked = withRank(slices.DeleteFunc(l.ranked, func(r rank) bool { return r.id == id }), h)
 	if l.claims[id] = c; service != "" {
 		l.replicas[service] = append(l.replicas[service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
 	}

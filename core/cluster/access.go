@@ -130,5 +130,8 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 			}
 		}
 	}
+	if s.Principal(c).Role == logv1.Role_ROLE_ADMIN {
+		return s.Allowed(c, permit.RightForAdmin(s, cmd))
+	}
 	return s.Allowed(c, permit.RightFor(s, cmd))
 }

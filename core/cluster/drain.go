@@ -327,16 +327,8 @@ func (s *State) placedByPriority(node uint64) []*logv1.VM {
 }
 
 // countLeaving counts the VMs that are leaving a host.
-func (s *State) countLeaving(node uint64) (n int) {
-	prefix := sortKey(node)
-	s.idx.LeavingVMs.Ascend(prefix, func(k, _ string) bool {
-		if k[:8] != prefix {
-			return false
-		}
-		n++
-		return true
-	})
-	return n
+func (s *State) countLeaving(node uint64) int {
+	return s.idx.LeavingVMs.Count(sortKey(node), sortKey(node+1))
 }
 
 // room is the hosts' free capacity, for planning several moves at once.
@@ -351,12 +343,11 @@ type room struct {
 func (s *State) newRoom(beside ...uint64) *room {
 	site := claims.Site{Hosts: &s.hosts, Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
 	r := &room{Ledger: claims.New(site), s: s}
-	s.idx.LeavingVMs.Scan(func(_, name string) bool {
+	for _, name := range s.idx.LeavingVMs.Scan {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
 			r.claimHost(vm)
 		}
-		return true
-	})
+	}
 	return r
 }
 

@@ -41,20 +41,23 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		editReplicated(tx, tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
 	tx.addEvent("SettingsChanged", "", "", policy.DescribeChanges(old, next))
-	tx.updateLeases()
+	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {
+		tx.updateLeases()
+	}
 	return settingsResponse(next)
 }
 
 // checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
 func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	var short, long, full []string
+	old := s.meta.Settings
 	s.VMs("", func(vm *logv1.VM) bool {
 		if l := vm.Spec.GetLeaseMs(); l != 0 && l < 3*next.RenewMs {
 			short = append(short, vm.Name)
 		} else if l > next.MaxVmLeaseMs {
 			long = append(long, vm.Name)
 		}
-		return true
+		return next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
 	})
 	if len(short) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, describe.Names(short), text.Millis(next.RenewMs))
@@ -62,13 +65,14 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	if len(long) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, describe.Names(long), text.Millis(next.MaxVmLeaseMs))
 	}
-	s.Nodes(func(n *logv1.Node) bool {
-		h := candidate.Load(n, uint64(next.VcpuOvercommitMilli))
-		if n.Host != nil && h.Used.MilliCPU > h.Capacity.MilliCPU && next.VcpuOvercommitMilli < s.meta.Settings.GetVcpuOvercommitMilli() {
+	if next.VcpuOvercommitMilli >= old.VcpuOvercommitMilli {
+		return nil
+	}
+	for n := range s.Nodes {
+		if h := candidate.Load(n, uint64(next.VcpuOvercommitMilli)); h.Used.MilliCPU > h.Capacity.MilliCPU {
 			full = append(full, n.Name)
 		}
-		return true
-	})
+	}
 	if len(full) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow,
 			describe.Names(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))

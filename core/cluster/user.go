@@ -88,7 +88,7 @@ func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 }
 
 func (tx *tx) putUser(event string, u *logv1.User) *logv1.Response {
-	if tx.User(u.Name) == nil && len(tx.Users()) >= maxUsers {
+	if tx.User(u.Name) == nil && tx.records.Count(userPrefix, userPrefix+"\xff") >= maxUsers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
 	}
 	tx.putRecord(userPrefix+u.Name, u)

@@ -57,14 +57,15 @@ type Records interface {
 
 // RightFor returns the right that a command requires. An operation that is not listed is for admins.
 func RightFor(s Records, cmd *logv1.Command) Right {
-	right := rightForOp(s, cmd)
+	right := RightForAdmin(s, cmd)
 	if (right == Operate || right == Edit) && affectsGuarded(s, cmd) {
 		return ReachHost
 	}
 	return right
 }
 
-func rightForOp(s Records, cmd *logv1.Command) Right {
+// RightForAdmin is RightFor without the visit of the affected VMs. That visit can only add ReachHost, which each admin has.
+func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	editing := func(specs ...*logv1.VMSpec) Right {
 		if slices.ContainsFunc(specs, vmspec.ReachesHost) {
 			return ReachHost

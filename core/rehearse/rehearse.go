@@ -55,7 +55,7 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 	if vm.GetStatus().GetReason() != "NoHostFits" {
 		return status
 	}
-	explanation, _ := r.state.Explain(vm.Name, 0) // the VM exists
+	explanation, _ := r.state.Explain(vm.Name, maxHosts+1) // the VM exists
 	var hosts []string
 	for _, v := range explanation.Verdicts {
 		if !v.Fits {

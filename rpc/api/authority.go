@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rekey"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -64,12 +65,15 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 }
 
 func serverKeys(view *cluster.State) (list []*blixardv1.ServerKey) {
-	view.Nodes(func(n *logv1.Node) bool {
+	nodes := cluster.Find[*logv1.Node](view, "", catalog.HadKeys)
+	if rekey.MayHaveKeys(view.Authority(), &logv1.Node{}, view.Meta().GetRestored()) { // after a restore, that holds for each old host
+		nodes = view.Nodes
+	}
+	for n := range nodes {
 		if rekey.MayHaveKeys(view.Authority(), n, view.Meta().GetRestored()) {
 			former := !cluster.IsServer(n) || n.Lost || n.Server == logv1.ServerState_SERVER_STATE_LEAVING
 			list = append(list, &blixardv1.ServerKey{Name: n.Name, Address: n.Address, Key: n.Key, Former: former})
 		}
-		return true
-	})
+	}
 	return list
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -295,14 +296,32 @@ func (s watchService) streamChanges(
 	}
 }
 
-// newsFor is like State.Since. From revision 0, a watch of events or of one name visits no other resource.
+// newsFor is like State.Since. From revision 0, a watch visits only the resources of its kinds, and uses the indexes for its filters.
 func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (n cluster.News, ok bool) {
 	events := slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT)
-	if after != 0 || req.Name == "" && (len(req.Kinds) > 1 || !events) {
+	if after != 0 {
 		return view.Since(after, events)
 	}
+	terms := append(catalog.Labels(req.Labels), catalog.Listed)
 	for _, kind := range slices.Compact(slices.Sorted(slices.Values(req.Kinds))) {
-		n.Add(view, view.Resource(logv1.Kind(kind), req.Name))
+		switch {
+		case req.Name != "":
+			n.Add(view, view.Resource(logv1.Kind(kind), req.Name))
+		case kind == blixardv1.Kind_KIND_VM:
+			for vm := range candidateVMs(view, "", &blixardv1.ListVMsRequest{Node: req.Node, Labels: req.Labels}) {
+				n.Add(view, vm)
+			}
+		case kind == blixardv1.Kind_KIND_NODE:
+			n.Nodes = slices.Collect(cluster.Find[*logv1.Node](view, "", terms...))
+		case kind == blixardv1.Kind_KIND_VOLUME:
+			n.Volumes = slices.Collect(cluster.Find[*logv1.ClusterVolume](view, "", terms...))
+		case kind == blixardv1.Kind_KIND_NETWORK:
+			n.Networks = slices.Collect(cluster.Find[*logv1.ClusterNetwork](view, "", terms...))
+		case kind == blixardv1.Kind_KIND_SNAPSHOT:
+			n.Snapshots = slices.Collect(cluster.Find[*logv1.VMSnapshot](view, "", terms...))
+		case kind == blixardv1.Kind_KIND_IMAGE:
+			n.Images = slices.Collect(cluster.Find[*logv1.ArtifactRecord](view, "", terms...))
+		}
 	}
 	view.Events(0, func(e *logv1.Event) bool {
 		if events {

@@ -232,14 +232,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return vmResponse(vm)
 	}
 	storeVolumeCopies(tx, vm, edits, append(c.volumes, own...))
-	history := slices.DeleteFunc(slices.Clone(tx.History(vm.Name)), func(g *logv1.Generation) bool {
-		return g.SpecGeneration == next.SpecGeneration
-	})
-	history = append(history, &logv1.Generation{
-		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: tx.wallTime(), WrittenSpec: old.WrittenSpec,
-	})
 	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.setHistory(vm.Name, history[max(0, len(history)-tx.retention.Generations):])
+	tx.setHistory(vm.Name, records.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
 	tx.addReferences(records.InputArtifacts(old.Spec, old.Pins), -1)
 	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {

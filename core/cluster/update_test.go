@@ -177,7 +177,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	for i := range 9 {
 		vm = d.must(t, updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500)))
 	}
-	if h := d.History("web"); len(h) != retention.Current().Generations {
+	if h := d.History("web"); len(h) != retention.Current().Generations+1 { // and the one that runs
 		t.Fatal(len(h))
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
@@ -554,4 +554,28 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	}
 	s.reportRunning("app")
 	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 640})
+}
+
+func TestHistoryKeepsTheRunningSpec(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", statelessSpec())
+	update := func(priority int) {
+		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"Priority": priority})})
+	}
+	wantHistory := func(want ...uint32) {
+		var got []uint32
+		for _, g := range s.History("web") {
+			got = append(got, g.SpecGeneration)
+		}
+		wantValues(t, got, want...)
+	}
+	update(1)
+	s.accept(&logv1.RollbackVMOp{Name: "web"})
+	for i := range 6 {
+		update(2 + i)
+	}
+	wantHistory(1, 4, 5, 6, 7, 8)
+	s.reportRunning("web")
+	update(9)
+	wantHistory(5, 6, 7, 8, 9)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -115,14 +116,18 @@ func withCopies(spec *logv1.VMSpec, copies uint32) *logv1.VMSpec {
 	return spec
 }
 
-// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.
+// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored. The running one stays.
 func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 	list := ck.history[was.Uid]
-	if restored >= 0 {
+	runs := func(g *logv1.Generation) bool {
+		return was.Placement != nil && !records.HasEnded(was) && g.SpecGeneration == was.Status.GetSpecGeneration()
+	}
+	if restored >= 0 && !runs(list[restored]) {
 		list = slices.Delete(list, restored, restored+1)
 	}
 	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
-	ck.history[was.Uid] = list[max(0, len(list)-retention.Current().Generations):]
+	cut := max(0, len(list)-retention.Current().Generations)
+	ck.history[was.Uid] = append(slices.DeleteFunc(slices.Clone(list[:cut]), func(g *logv1.Generation) bool { return !runs(g) }), list[cut:]...)
 }
 
 // hasUpdate reports whether an update has changed the fields that it names, and no others. Messages

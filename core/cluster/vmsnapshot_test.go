@@ -431,7 +431,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 		wantList(t, s.wantAssigned("web").Snapshots, orders...)
 		resize(3 + i)
 	}
-	s.editVM("web", fields{"Status.SpecGeneration": 1}) // a late report
+	scene{s.fixture}.editVM("web", fields{"Status.SpecGeneration": 1}) // a late report
 	s.refuse(&logv1.CreateSnapshotOp{Name: "late", Vm: "web"}, codePrecondition, text.CannotSnapshot, "web", text.SpecForgotten.With(), text.RestartFirst.With("web"))
 }
 

@@ -455,9 +455,11 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	seen := map[string]bool{}
 	for _, r := range inv.Volumes {
 		v := s.VolumeByUID(r.Uid)
+		_, isRepeated := seen[r.Uid]
+		isRecordable := !r.Absent && (v != nil && !isRepeated || len(news.Orphans) < s.retention.Orphans) // decisions depend on the files of known volumes
 		// After a restore, a host may have another copy than the one that it is to delete. The file is left behind.
 		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
-		if c := copies.On(v, node); c != nil && v.Replication != nil && !r.Absent && r.Copy != c.Copy && len(news.Orphans) < s.retention.Orphans {
+		if c := copies.On(v, node); c != nil && v.Replication != nil && r.Copy != c.Copy && isRecordable {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
 		switch {
@@ -468,7 +470,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 				news.Gone = append(news.Gone, r.Uid)
 			}
 		case v == nil || v.NodeId != node:
-			if !r.Absent && len(news.Orphans) < s.retention.Orphans {
+			if isRecordable {
 				news.Orphans = append(news.Orphans, r)
 			}
 		case !isStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):

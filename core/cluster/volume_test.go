@@ -743,6 +743,9 @@ func TestOrphansAreReplacedAndLimited(t *testing.T) {
 		s.reportVolumes(s.ant, list...)
 		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), retention.Current().Orphans)]...)
 	}
+	known := &logv1.VolumeReport{Uid: s.addVolume("data", 5, "bee").Uid}
+	s.reportVolumes(s.ant, append(all, known, known)...)
+	wantList(t, s.Node(s.ant).Host.OrphanVolumes[retention.Current().Orphans:], known)
 }
 
 // The state may change between the proposal of news and its entry.

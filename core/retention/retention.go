@@ -20,7 +20,7 @@ type Limits struct {
 	Drains int
 	// Generations limits the earlier specs of a VM, and Kernels the kernels for container images.
 	Generations, Kernels int
-	// StartFailures, RefusedBoots and Orphans limit VM.start_failures, HostState.refused_boots and HostState.orphan_volumes.
+	// StartFailures, RefusedBoots and Orphans limit VM.start_failures, HostState.refused_boots and the unknown ones of HostState.orphan_volumes.
 	StartFailures, RefusedBoots, Orphans int
 	// OpenSessions limits the sessions of all users together.
 	OpenSessions int

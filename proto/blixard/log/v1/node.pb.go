@@ -852,7 +852,7 @@ type HostState struct {
 	WindowStart *timestamppb.Timestamp `protobuf:"bytes,442,opt,name=window_start,json=windowStart,proto3" json:"window_start,omitempty"`
 	// Sequence of the newest inventory of volumes of this epoch that was applied.
 	VolumeSequence uint64 `protobuf:"varint,120,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
-	// Volumes on the host that have no record, at most 64. They are never removed automatically.
+	// Files on the host that belong to no recorded copy: all of known volumes, and at most 64 others. They are never removed automatically.
 	OrphanVolumes []*VolumeReport `protobuf:"bytes,121,rep,name=orphan_volumes,json=orphanVolumes,proto3" json:"orphan_volumes,omitempty"`
 	// Log index of the last change to the snapshots that it keeps.
 	SnapshotRevision uint64 `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -97,7 +98,7 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *logv
 	return err
 }
 
-// RunningSpecs returns the specs of a VM since the one that it was started with. complete is false if the history lacks that one.
+// RunningSpecs returns the specs of a VM since the one that it was started with. complete is false if the history may lack any of them.
 func RunningSpecs(one *cluster.One) (specs []*logv1.VMSpec, complete bool) {
 	running := one.VM.GetStatus().GetSpecGeneration()
 	complete = running == 0 || running == one.VM.SpecGeneration
@@ -107,7 +108,8 @@ func RunningSpecs(one *cluster.One) (specs []*logv1.VMSpec, complete bool) {
 		}
 		complete = complete || g.SpecGeneration == running
 	}
-	return append(specs, one.VM.Spec), complete
+	hasGap := len(one.History) > retention.Current().Generations && running == one.History[0].SpecGeneration
+	return append(specs, one.VM.Spec), complete && !hasGap
 }
 
 // RequireEntry returns why the caller may not enter a VM. self is the id of this node.

@@ -104,3 +104,17 @@ func TestRemovedShareCountsUntilRestart(t *testing.T) {
 		}
 	}
 }
+
+func TestRunningSpecsAreIncompleteBehindAGap(t *testing.T) {
+	for newest, want := range map[uint32]bool{6: true, 8: false} {
+		one := &cluster.One{VM: &logv1.VM{SpecGeneration: newest, Status: &logv1.VMStatus{SpecGeneration: 1}}}
+		for g := uint32(1); g < newest; g++ {
+			if g == 1 || g >= newest-5 {
+				one.History = append(one.History, &logv1.Generation{SpecGeneration: g})
+			}
+		}
+		if _, complete := gate.RunningSpecs(one); complete != want {
+			t.Errorf("with the generation %d, complete is %t", newest, complete)
+		}
+	}
+}

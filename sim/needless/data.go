@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
@@ -43,8 +44,11 @@ func (l *Losses) CheckEntry(before newest.Records, changes []cluster.Change) {
 			}
 		case *logv1.VM:
 			for _, d := range is.Disks {
+				if d.Missing == "" || !slices.Contains(vmspec.OwnDisks(is.Spec), d.Name) { // a live move leaves the disks of earlier specs behind
+					continue
+				}
 				wasThere := func(o *logv1.VMDisk) bool { return o.Uid == d.Uid && o.Missing == "" }
-				if m := l.hostOf(d.NodeId, d.Uid); d.Missing != "" && m.HasDisk(is.Uid, d) && slices.ContainsFunc(before.VM(is.Name).GetDisks(), wasThere) {
+				if m := l.hostOf(d.NodeId, d.Uid); m.HasDisk(is.Uid, d) && slices.ContainsFunc(before.VM(is.Name).GetDisks(), wasThere) {
 					w.FailRun(NotBlamed, "index %d: the disk %s of %s is shown as missing, and %s has always had it", c.Index, d.Name, is.Name, m.Name)
 				}
 			}

@@ -199,7 +199,9 @@ func (c *largeCluster) measureHostChanges() {
 	})
 	draining := c.fork(c.TB)
 	for i := range len(c.hosts) / 10 {
-		draining.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: fmt.Sprint("h", i)}}})
+		if i%10 == 0 {
+			draining.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: fmt.Sprint("h", i)}}})
+		}
 		draining.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: fmt.Sprint("net", i)}}})
 	}
 	draining.finishPlacing()

@@ -159,9 +159,9 @@ func touchDrains(tx *tx, record proto.Message) {
 // advanceDrains takes the next steps of every drain, if retryDrains has asked for that. One step may enable another.
 // Unplaced VMs get capacity first, because they are down while the drained VMs still run.
 func (tx *tx) advanceDrains() {
-	isOfShutdown := tx.Node(tx.cmd.GetHostReport().GetNodeId()).GetHost().GetShutdown() != nil
-	if tx.idx.DrainedNodes.Len() > tx.retention.Drains && tx.cmd.GetPlace() == nil && !isOfShutdown {
-		return // the leader proposes one PlaceOp for many changes, which would be too late for a host that powers off
+	isUrgent := tx.cmd.GetDrain() != nil || tx.Node(tx.cmd.GetHostReport().GetNodeId()).GetHost().GetShutdown() != nil
+	if tx.idx.DrainedNodes.Len() > tx.retention.Drains && tx.cmd.GetPlace() == nil && !isUrgent {
+		return // the leader proposes one PlaceOp for many changes; a new drain follows its dry run, and a host that powers off can't wait
 	}
 	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore && !tx.meta.Unsettled; i++ { // an unsettled cluster can't start a VM that leaves
 		tx.meta.DrainMore = false

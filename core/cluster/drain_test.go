@@ -60,13 +60,16 @@ func TestRepeatedDrainOnlyChangesOptions(t *testing.T) {
 func TestManyDrainsWaitForPlaceOp(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("web", statelessSpec())
+	s.addVM("db", statelessSpec())
 	s.addHost("bee")
 	s.retention.Drains = 0
-	s.accept(&logv1.DrainOp{Name: "ant"})
-	wantEqual(t, NeedsPlaceOp(s.State), true)
-	s.wantVM("web", fields{"Placement.Leaving": false})
-	s.accept(&logv1.PlaceOp{})
+	s.accept(&logv1.DrainOp{Name: "ant", Parallel: 1})
 	s.wantVM("web", fields{"Placement.Leaving": true})
+	s.observe("web", fields{"Removed": true})
+	wantEqual(t, NeedsPlaceOp(s.State), true)
+	s.wantVM("db", fields{"Placement.Leaving": false})
+	s.accept(&logv1.PlaceOp{})
+	s.wantVM("db", fields{"Placement.Leaving": true})
 	wantEqual(t, NeedsPlaceOp(s.State), false)
 }
 

@@ -16,7 +16,7 @@ type Limits struct {
 	PerEntry int
 	// Repairs limits the volumes of one RepairCopiesOp.
 	Repairs int
-	// Drains limits the hosts that any entry empties. Beyond it, only a PlaceOp takes their next steps.
+	// Drains limits the hosts that any entry empties. Beyond it, most of their steps wait for a PlaceOp.
 	Drains int
 	// Generations limits the earlier specs of a VM, and Kernels the kernels for container images.
 	Generations, Kernels int

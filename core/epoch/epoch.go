@@ -49,6 +49,7 @@ type Previous struct {
 //	another machine             after the long window      after a confirmation; the only voter: after the long window
 //	confirmed to be off         accepted                   accepted
 //
+// A shutdown counts only if neither boot has an identity.
 // The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
 // this one can't control, and a plain reboot must succeed.
 func (p Previous) Refusal(boot string, machine []string) string {
@@ -65,7 +66,7 @@ func (p Previous) Refusal(boot string, machine []string) string {
 	long, none := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG], p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
 	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
 	switch {
-	case h.Shutdown.GetComplete() && !another && !HasEvent(p.Node, Cloned, boot): // the disks of a known copy are outdated
+	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, Cloned, boot): // the disks of a copy may be outdated
 		return ""
 	case none != "" && !p.OnlyVoter:
 		return text.OldMachineNoLease.With(why, none, confirm)
@@ -77,14 +78,16 @@ func (p Previous) Refusal(boot string, machine []string) string {
 
 // NeedsFence reports whether a boot must wait for the fence of an active epoch. The fence waits for
 // short leases, so it is not needed in two cases:
-//   - The previous boot has completed a shutdown.
+//   - The previous boot has completed a shutdown, and the machine has the same identity, or still none.
 //   - The host is the only voter, and has no VM with a short lease.
 func (p Previous) NeedsFence(boot string, machine []string) bool {
 	h := p.Node.Host
 	if h.BootId == boot || HasEvent(p.Node, Cloned, boot) || p.Refusal(boot, machine) != "" {
 		return true
 	}
-	return !h.Shutdown.GetComplete() && (!p.OnlyVoter || p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != "")
+	was := h.GetFacts().GetMachineIds()
+	isRebooted := h.Shutdown.GetComplete() && (sameMachine(was, machine) || len(was)+len(machine) == 0)
+	return !isRebooted && (!p.OnlyVoter || p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != "")
 }
 
 // NextShutdown returns a host's record of its shutdown after the report in the entry at index. nil

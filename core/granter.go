@@ -90,7 +90,8 @@ func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
 // the next epoch, and count as possibly started by the previous boot.
 func (l *leader) suspectIfRebooted(v *hostView, n *logv1.Node) {
 	renew := int64(l.state.Settings().GetRenewMs()) * milli
-	if (!n.Host.Suspect || n.Host.Lapsed) && l.now.Boot-v.lastSyncAt > renew+renew/2 && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+	isSilent := v.grantEpoch == n.Host.Epoch && l.now.Boot-v.lastSyncAt > renew+renew/2 // only checkHost counts the Syncs before a new epoch
+	if (!n.Host.Suspect || n.Host.Lapsed) && isSilent && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
 		l.proposeSuspect(v, n, true)
 	}
 }

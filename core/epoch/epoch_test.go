@@ -49,6 +49,14 @@ func TestNeedsFence(t *testing.T) {
 	}
 }
 
+func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
+	host := &logv1.HostState{BootId: "old", EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Shutdown: &logv1.Shutdown{Complete: true}}
+	p := Previous{Node: &logv1.Node{Host: host}, VMs: map[logv1.LeaseClass]string{logv1.LeaseClass_LEASE_CLASS_LONG: "db"}}
+	if p.NeedsFence("new", nil) || !p.NeedsFence("new", []string{"mac:other"}) {
+		t.Error("only a boot without an identity may skip the fence")
+	}
+}
+
 func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
 	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{

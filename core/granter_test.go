@@ -205,7 +205,7 @@ func TestSyncCausesProposalOncePerRetry(t *testing.T) {
 }
 
 func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
-	r := newRig(t).lead().wait(second).sync(hostSync())
+	r := newRig(t).lead().wait(second).tick().sync(hostSync())
 	poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
 	want := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
 	r.expectNone(poll())
@@ -218,6 +218,13 @@ func TestDelayedSyncOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
 	r := newRig(t).with(isFenced).lead().wait(30 * second).sync(hostSync(ofOtherBoot, onMachine("uuid:original"))).commit()
 	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
 	r.expectNone(r.sync(hostSync()).proposals())
+}
+
+func TestDelayedSyncAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
+	r := newRig(t).with(func(r *rig) { r.host.Host.Shutdown = &logv1.Shutdown{Index: 1, Complete: true} }).lead().tick().wait(5 * second)
+	r.sync(hostSync(ofOtherBoot, onMachine("uuid:original"))).commit()
+	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
+	r.expectNone(r.wait(second).sync(hostSync()).proposals())
 }
 
 func TestAlternatingBootsAreClones(t *testing.T) {

@@ -64,7 +64,7 @@ func RightFor(s Records, cmd *logv1.Command) Right {
 	return right
 }
 
-// RightForAdmin is RightFor without the visit of the affected VMs. That visit can only add ReachHost, which each admin has.
+// RightForAdmin returns the right for an operation alone. The affected VMs can only add ReachHost, which each admin has.
 func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	editing := func(specs ...*logv1.VMSpec) Right {
 		if slices.ContainsFunc(specs, vmspec.ReachesHost) {

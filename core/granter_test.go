@@ -222,7 +222,7 @@ func TestDelayedSyncOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
 
 func TestDelayedSyncAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
 	r := newRig(t).with(func(r *rig) { r.host.Host.Shutdown = &logv1.Shutdown{Index: 1, Complete: true} }).lead().tick().wait(5 * second)
-	r.sync(hostSync(ofOtherBoot, onMachine("uuid:original"))).commit()
+	r.sync(hostSync(ofOtherBoot, onMachine("uuid:original"), func(m *logv1.Sync) { m.Epoch = 0 })).commit()
 	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
 	r.expectNone(r.wait(second).sync(hostSync()).proposals())
 }

@@ -152,7 +152,7 @@ func (d *Disk) commitBatches(group []core.Batch) error {
 		return err
 	}
 	if d.wal.file == nil {
-		d.wal.file, _ = createWAL(d.path + walSuffix) // without space for it, writes are only slower
+		d.wal, _ = createWAL(d.path + walSuffix) // without space for it, writes are only slower
 	}
 	if d.wal.file == nil {
 		return d.checkpoint(ops, 0)

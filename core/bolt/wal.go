@@ -25,6 +25,8 @@ const (
 	sectorSize    = 512
 	sectorHeader  = 16
 	sectorPayload = sectorSize - sectorHeader
+	// blockSize is the unit of writes. A drive would have to read a physical block to change a part of it.
+	blockSize = 4096
 )
 
 // wal is the write-ahead log: the operations after the last checkpoint, in frames. The package's comment has the format.
@@ -34,24 +36,39 @@ type wal struct {
 	checkpoint uint64
 	next       int       // the first free sector
 	ops        []core.Op // of all frames
-	// Buffers for one frame.
-	payload, sectors []byte
+	content    []byte    // of the file; Go aligns so large an array to a page
+	payload    []byte    // the buffer for one frame
 }
 
 // createWAL returns a log that is written completely, so that later syncs change no metadata and need no space.
-func createWAL(path string) (*os.File, error) {
+func createWAL(path string) (wal, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, err
+		return wal{}, err
 	}
-	const perPage = 8 // one large write would be cached as one folio, which each sync must scan
-	for first := 0; first < walSize/sectorSize && err == nil; first += perPage {
-		_, err = f.Write(unusedSectors(first, perPage))
+	w := wal{file: f, content: unusedSectors(0, walSize/sectorSize)}
+	for at := 0; at < walSize && err == nil; at += blockSize { // one large write would be cached as one folio, which each sync must scan
+		_, err = f.Write(w.content[at:][:blockSize])
 	}
 	if err = errors.Join(err, f.Truncate(walSize), f.Sync(), durable.SyncDir(filepath.Dir(path))); err != nil {
-		return nil, errors.Join(err, f.Close(), os.Remove(path))
+		return wal{}, errors.Join(err, f.Close(), os.Remove(path))
 	}
-	return f, nil
+	w.setFlags(unix.O_DIRECT)
+	return w, nil
+}
+
+// setFlags sets the status flags of the file. O_DIRECT makes a write and its sync faster, and a filesystem may refuse it.
+func (w *wal) setFlags(flags int) { _, _ = unix.FcntlInt(w.file.Fd(), unix.F_SETFL, flags) }
+
+// writeBlocks writes the blocks that have the bytes from start to end.
+func (w *wal) writeBlocks(start, end int) error {
+	start, end = start/blockSize*blockSize, (end+blockSize-1)/blockSize*blockSize
+	_, err := w.file.WriteAt(w.content[start:end], int64(start))
+	if errors.Is(err, unix.EINVAL) { // O_DIRECT needs a larger alignment here
+		w.setFlags(0)
+		_, err = w.file.WriteAt(w.content[start:end], int64(start))
+	}
+	return err
 }
 
 // unusedSectors returns sectors that follow no checkpoint. They have checksums, so that a sector of zeros means damage.
@@ -65,18 +82,19 @@ func unusedSectors(first, count int) []byte {
 
 // openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
 func openWAL(path string, checkpoint uint64) (w wal, err error) {
-	content, err := os.ReadFile(path)
+	w.content, err = os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return w, corruptionError("the daemon was not stopped, and %s with its last changes is missing", path)
 	} else if err != nil {
 		return w, err
 	}
-	if w.ops, err = readFrames(content, checkpoint); err != nil {
+	if w.ops, err = readFrames(w.content, checkpoint); err != nil {
 		return w, fmt.Errorf("%s: %w", path, err)
 	}
 	if w.file, err = os.OpenFile(path, os.O_RDWR, 0); err != nil {
 		return w, err
 	}
+	w.setFlags(unix.O_DIRECT)
 	return w, w.file.Sync() // the last process may have ended before its sync
 }
 
@@ -94,16 +112,16 @@ func (w *wal) tryAppend(ops []core.Op) (bool, error) {
 	if w.checkpoint == 0 || count > free {
 		return false, nil
 	}
-	w.sectors = append(w.sectors[:0], make([]byte, count*sectorSize)...)
 	for i := range count {
-		s := w.sectors[i*sectorSize:][:sectorSize]
+		s := w.content[(w.next+i)*sectorSize:][:sectorSize]
+		clear(s)
 		binary.BigEndian.PutUint64(s[4:], w.checkpoint)
 		binary.BigEndian.PutUint16(s[12:], uint16(w.next))
 		binary.BigEndian.PutUint16(s[14:], uint16(count))
 		copy(s[sectorHeader:], w.payload[i*sectorPayload:])
 		binary.BigEndian.PutUint32(s, sectorChecksum(w.next+i, s))
 	}
-	if _, err := w.file.WriteAt(w.sectors, int64(w.next)*sectorSize); err != nil {
+	if err := w.writeBlocks(w.next*sectorSize, (w.next+count)*sectorSize); err != nil {
 		return false, err
 	}
 	w.next, w.ops = w.next+count, append(w.ops, ops...)

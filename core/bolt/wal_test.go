@@ -125,6 +125,23 @@ func TestDamagedWALIsRejected(t *testing.T) {
 	}
 }
 
+func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "wal")
+	w, err := createWAL(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.file.Close()
+	w.checkpoint, w.content = 1, append([]byte{0}, w.content...)[1:] // the memory is not aligned
+	if appended, err := w.tryAppend([]core.Op{{Table: core.Meta, Key: []byte("vote"), Value: []byte{1}}}); !appended || err != nil {
+		t.Fatalf("tryAppend returned %t, %v", appended, err)
+	}
+	content, _ := os.ReadFile(path)
+	if ops, err := readFrames(content, 1); len(ops) != 1 || err != nil {
+		t.Fatalf("the log has %v, %v", ops, err)
+	}
+}
+
 // The operator of an outdated copy deletes only the database.
 func TestWALOfDeletedDatabaseIsIgnored(t *testing.T) {
 	c := crashAfterCheckpoints(t)

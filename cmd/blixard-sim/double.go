@@ -169,20 +169,21 @@ func marksCommand(args []string) int {
 func workerCommand(args []string) int {
 	f := flag.NewFlagSet("worker", flag.ContinueOnError)
 	which := worldFlags(f)
-	step := f.Uint64("step", 1, "distance between seeds")
-	last := f.Uint64("last", 1, "last seed")
 	twice := f.Uint64("twice", 0, "run every Nth seed twice (0: none)")
 	within := f.Duration("within", 0, "start no seed after this time (0: no limit)")
-	story := f.String("story", "", "NAME/SEED: enumerate the crash points of this story; -seed is the number of one, from 0")
+	story := f.String("story", "", "NAME/SEED: enumerate the crash points of this story; a seed is the number of one, from 0")
 	if f.Parse(args) != nil {
 		return 2
 	}
 	start := time.Now()
 	out := json.NewEncoder(os.Stdout)
 	if *story != "" {
-		return runCrashPoints(*story, *which, *step, *last, out)
+		return runCrashPoints(*story, *which, out)
 	}
-	for ; which.seed <= *last && (*within == 0 || time.Since(start) < *within); which.seed += *step {
+	for which.seed = range queuedSeeds {
+		if *within != 0 && time.Since(start) >= *within {
+			break
+		}
 		cfg, err := which.loadConfig(nil)
 		if err != nil {
 			return reportError(err)

@@ -62,7 +62,7 @@ func enumerateCommand(args []string) int {
 
 // runCrashPoints runs a worker's share of an enumeration: every step-th crash point from w.seed to
 // last.
-func runCrashPoints(story string, w worldSelector, step, last uint64, out *json.Encoder) int {
+func runCrashPoints(story string, w worldSelector, out *json.Encoder) int {
 	var seed uint64
 	name, n, _ := strings.Cut(story, "/")
 	if _, err := fmt.Sscan(n, &seed); err != nil {
@@ -70,7 +70,7 @@ func runCrashPoints(story string, w worldSelector, step, last uint64, out *json.
 	}
 	cfg := sim.Config{Seed: seed, Mutant: w.mutant}
 	points, _ := sim.CrashPoints(cfg, sim.SmallStories[name])
-	for i := w.seed; i <= last && i < uint64(len(points)); i += step {
+	for i := range queuedSeeds {
 		if err := out.Encode(sim.RunStoryWithCrash(cfg, points[i], sim.SmallStories[name])); err != nil {
 			return reportError(err)
 		}

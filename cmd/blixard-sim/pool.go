@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,7 +13,7 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// pool runs many seeds, in a process per core.
+// pool runs many seeds, in a process per core. The workers take the seeds from one pipe, so that they end together.
 type pool struct {
 	which   worldSelector
 	seeds   uint64 // how many, starting at which.seed
@@ -25,11 +26,21 @@ type pool struct {
 // forEachResult runs the workers, and calls seen with each result as it arrives, until seen returns
 // false.
 func (p pool) forEachResult(seen func(sim.Result) bool) error {
+	queue, feed, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer queue.Close()
+	go func() {
+		defer feed.Close()
+		for i := uint64(0); i < p.seeds && binary.Write(feed, binary.BigEndian, p.which.seed+i) == nil; i++ {
+		}
+	}()
 	results, ends := make(chan sim.Result), make(chan error)
 	stop := make(chan struct{})
 	var workers []*exec.Cmd
-	for j := range uint64(p.jobs) {
-		cmd, pipe, err := p.startWorker(j)
+	for range p.jobs {
+		cmd, pipe, err := p.startWorker(queue)
 		if err != nil {
 			return err
 		}
@@ -50,7 +61,6 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 		}()
 	}
 	enough, open := false, len(workers)
-	var err error
 	for open > 0 {
 		select {
 		case r := <-results:
@@ -71,17 +81,19 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 	return err
 }
 
-// startWorker starts the j-th worker, which takes every jobs-th seed.
-func (p pool) startWorker(j uint64) (*exec.Cmd, io.Reader, error) {
+// queuedSeeds returns the seeds that this worker takes from its standard input. Each has 8 bytes, big endian.
+func queuedSeeds(yield func(seed uint64) bool) {
+	for seed := uint64(0); binary.Read(os.Stdin, binary.BigEndian, &seed) == nil && yield(seed); {
+	}
+}
+
+func (p pool) startWorker(queue *os.File) (*exec.Cmd, io.Reader, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
-	mine := p.which
-	mine.seed += j
-	args := append([]string{"worker", fmt.Sprintf("-step=%d", p.jobs), fmt.Sprintf("-last=%d", p.which.seed+p.seeds-1)}, mine.toFlags()...)
-	cmd := exec.Command(cmp.Or(p.program, self), append(args, p.flags...)...)
-	cmd.Stderr = os.Stderr
+	cmd := exec.Command(cmp.Or(p.program, self), slices.Concat([]string{"worker"}, p.which.toFlags(), p.flags)...)
+	cmd.Stdin, cmd.Stderr = queue, os.Stderr
 	cmd.Env = slices.Concat(os.Environ(), []string{"GOMAXPROCS=1"}, p.env) // the other cores have workers too
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/binary"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -194,7 +195,8 @@ func (s *search) runTrial(t trial, variable string, maxCPU time.Duration) (outco
 	cmd := exec.Command(testProgram(s.dir, t.Package), "-test.failfast", "-test.run=^("+strings.Join(t.Tests, "|")+")$")
 	if t.Seed != 0 {
 		name = fmt.Sprint("seed ", t.Seed)
-		cmd = exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker", fmt.Sprint("-seed=", t.Seed), fmt.Sprint("-last=", t.Seed))
+		cmd = exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker")
+		cmd.Stdin = bytes.NewReader(binary.BigEndian.AppendUint64(nil, t.Seed))
 	}
 	var out bytes.Buffer
 	cmd.Dir, cmd.Stdout = filepath.Join(s.root, t.Package), &out

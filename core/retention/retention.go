@@ -46,3 +46,6 @@ func Current() Limits {
 
 // Override replaces the limits that are not 0, for the whole process. Only the simulator calls it, between two worlds.
 func Override(l Limits) { override = l }
+
+// Overridden returns the argument of the last Override, so that a checker can have its own defaults.
+func Overridden() Limits { return override }

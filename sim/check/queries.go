@@ -58,17 +58,8 @@ func checkQueries(w *env, v *cluster.State) {
 // runQueries checks and returns the answers about the first VMs and hosts.
 func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 	v.VMs("", func(vm *logv1.VM) bool {
-		e, _ := v.Explain(vm.Name, []int{0, 0, 0, 2}[vm.Revision%4])
-		reason := vm.Status.GetReason()
-		waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
-		for _, verdict := range e.Verdicts {
-			if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
-				w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
-					v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
-			}
-		}
-		answers = append(answers, e)
-		return len(answers) < maxQueried
+		answers = append(answers, w.explainVM(v, vm, 0), w.explainVM(v, vm, 2))
+		return len(answers) < 2*maxQueried
 	})
 	var hosts []*logv1.Node
 	v.Nodes(func(n *logv1.Node) bool {
@@ -76,7 +67,7 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 			return true
 		}
 		hosts = append(hosts, n)
-		for _, move := range w.predictDrain(v, hosts[max(0, len(hosts)-1-int(n.Revision%2)):]) {
+		for _, move := range append(w.predictDrain(v, hosts[len(hosts)-1:]), w.predictDrain(v, hosts[max(0, len(hosts)-2):])...) {
 			answers = append(answers, move)
 		}
 		g := &logv1.Grant{NodeId: n.Id, Preparations: v.Preparations(n.Id), Snapshots: v.KeptSnapshots(n.Id)}
@@ -86,6 +77,20 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 		return len(hosts) < maxQueried
 	})
 	return answers
+}
+
+// explainVM checks and returns the explanation of a VM, with at most limit hosts. 0: all.
+func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message {
+	e, _ := v.Explain(vm.Name, limit)
+	reason := vm.Status.GetReason()
+	waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
+	for _, verdict := range e.Verdicts {
+		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
+			w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
+				v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
+		}
+	}
+	return e
 }
 
 // predictDrain checks and returns the dry run of a drain of some hosts.

@@ -30,6 +30,7 @@ type updatesChecker struct {
 const (
 	asWritten = "a VM has the spec that was written"
 	rollsBack = "a rollback restores the previous spec"
+	keptSpecs = 5 // docs/nix.md
 )
 
 func (ck *updatesChecker) subscribe(w *env) {
@@ -126,7 +127,7 @@ func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 		list = slices.Delete(list, restored, restored+1)
 	}
 	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
-	cut := max(0, len(list)-retention.Current().Generations)
+	cut := max(0, len(list)-cmp.Or(retention.Overridden().Generations, keptSpecs))
 	ck.history[was.Uid] = append(slices.DeleteFunc(slices.Clone(list[:cut]), func(g *logv1.Generation) bool { return !runs(g) }), list[cut:]...)
 }
 

@@ -183,7 +183,8 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 // unresponsive instead.
 func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
+	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed ||
+		op.Lapsed && old.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE { // the fence has overtaken the report of a host that responds
 		return nil
 	}
 	n := clone(old)

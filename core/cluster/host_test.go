@@ -125,6 +125,12 @@ func TestUnreadyGivesMostSevereReason(t *testing.T) {
 	}
 }
 
+func TestLapseAfterFenceMakesNoHostSuspect(t *testing.T) {
+	s := newScene(t, "ant")
+	s.fence("ant", logv1.EpochState_EPOCH_STATE_FENCED)
+	s.ignore(&logv1.SuspectOp{NodeId: s.id("ant"), Epoch: 2, Suspect: true, Lapsed: true})
+}
+
 func TestSuspectHostGetsNoVMUntilItResponds(t *testing.T) {
 	s := newScene(t, "ant")
 	op := &logv1.SuspectOp{NodeId: s.id("ant"), Epoch: 2, Suspect: true}

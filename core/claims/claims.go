@@ -1,7 +1,7 @@
 // Package claims plans several moves at once. Each move claims capacity on a host, so that no later move is
 // promised the same resources. The state does not change.
 //
-// Only the hosts with a claim are copied. The others come from package hostindex, so a plan does not visit each host.
+// The claims change a private copy of the index of hosts, so a claim visits neither all hosts nor the earlier claims.
 package claims
 
 import (
@@ -17,7 +17,8 @@ import (
 
 // Site is the part of the state that a plan depends on.
 type Site struct {
-	Hosts *hostindex.Index
+	// Hosts is a copy, which the ledger changes.
+	Hosts hostindex.Index
 	Node  func(id uint64) *logv1.Node
 	// Describe returns a new description of a host, with the ports and devices of need that are available to the VM uid.
 	Describe func(id uint64, need schedule.Need, uid string) *schedule.Host
@@ -31,7 +32,6 @@ type Site struct {
 type Ledger struct {
 	Site
 	claims   map[uint64]claim
-	ranked   []rank                        // the hosts with claims, ascending
 	replicas map[string][]schedule.Replica // by service
 }
 
@@ -42,18 +42,6 @@ type claim struct {
 	instances uint32
 	ports     []schedule.Taken
 	devices   []schedule.Devices
-}
-
-// rank is the position of a host among the others.
-type rank struct {
-	key string // schedule.Host.Key
-	id  uint64
-}
-
-// withRank inserts a host into a sorted list, which it modifies.
-func withRank(list []rank, h *schedule.Host) []rank {
-	i, _ := slices.BinarySearchFunc(list, h.Key(), func(r rank, key string) int { return strings.Compare(r.key, key) })
-	return slices.Insert(list, i, rank{h.Key(), h.ID})
 }
 
 // New returns a ledger without claims.
@@ -89,27 +77,21 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 // accepts limits the hosts, and may be nil.
 func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, func(yield func(*schedule.Host) bool) {
-		own, claimed := vm.Placement.GetNodeId(), l.ranked // the index counts the VM's own ports and devices as taken
-		if _, isClaimed := l.claims[own]; !isClaimed && candidate.IsSchedulable(l.Node(own)) {
-			claimed = withRank(slices.Clone(claimed), l.Host(own, need, vm.Uid))
-		}
-		yieldClaimed := func(below string) bool {
-			for ; len(claimed) > 0 && claimed[0].key < below; claimed = claimed[1:] {
-				if id := claimed[0].id; candidate.IsSchedulable(l.Node(id)) && !yield(l.Host(id, need, vm.Uid)) {
-					return false
-				}
-			}
-			return true
-		}
+		ownID := vm.Placement.GetNodeId()
+		own := l.emptiestFirst([]uint64{ownID}, need, vm.Uid) // the index counts the VM's own ports and devices as taken
 		for id := range l.Hosts.Fitting(&need) {
-			if _, isClaimed := l.claims[id]; isClaimed || id == own {
-				continue
+			h := l.Host(id, need, vm.Uid)
+			if len(own) > 0 && own[0].Key() < h.Key() {
+				if !yield(own[0]) {
+					return
+				}
+				own = nil
 			}
-			if h := l.Host(id, need, vm.Uid); !yieldClaimed(h.Key()) || !yield(h) {
+			if id != ownID && !yield(h) {
 				return
 			}
 		}
-		yieldClaimed(strings.Repeat("\xff", 16))
+		slices.Values(own)(yield)
 	})
 }
 
@@ -148,7 +130,7 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 		c.ports = append(c.ports, schedule.Taken{Port: p, By: vm.Name})
 	}
 	h.Used, h.Instances = c.used, c.instances
-	l.ranked = withRank(slices.DeleteFunc(l.ranked, func(r rank) bool { return r.id == id }), h)
+	l.Hosts.SetLoad(h)
 	if l.claims[id] = c; service != "" {
 		l.replicas[service] = append(l.replicas[service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
 	}

@@ -339,9 +339,9 @@ type room struct {
 }
 
 // newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
-// that are already leaving is claimed.
+// that are already leaving is claimed. The state must not be frozen.
 func (s *State) newRoom(beside ...uint64) *room {
-	site := claims.Site{Hosts: &s.hosts, Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
+	site := claims.Site{Hosts: s.hosts.Copy(), Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
 	r := &room{Ledger: claims.New(site), s: s}
 	for _, name := range s.idx.LeavingVMs.Scan {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
@@ -387,7 +387,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
 	}
-	r, stopped := s.newRoom(beside...), service.Stopped{}
+	r, stopped := s.Fork().newRoom(beside...), service.Stopped{}
 	for _, n := range nodes {
 		list = append(list, s.predictNodeDrain(r, stopped, n, stopLocal || n.GetDrain().GetStopLocal())...)
 	}

@@ -77,16 +77,22 @@ func (x *Index) Update(old, now *logv1.Node, overcommitMilli uint64) {
 	if now.GetHost() != nil && !now.Lost {
 		// Nearly every entry of the log stores a node, and leaves these pointers as they are.
 		if was != nil && old.Host.Facts == now.Host.Facts && old.Host.Network == now.Host.Network && old.Tags == now.Tags {
-			h := was.withLoad(now, overcommitMilli)
+			h := was.withLoad(candidate.Load(now, overcommitMilli), candidate.IsSchedulable(now))
 			if h.key == was.key && h.offer == was.offer {
 				return
 			}
 			is = &h
 		} else {
-			is = new(x.withFeatures(newHost(now)).withLoad(now, overcommitMilli))
+			is = new(x.withFeatures(newHost(now)).withLoad(candidate.Load(now, overcommitMilli), candidate.IsSchedulable(now)))
 		}
 	}
 	x.replace(was, is)
+}
+
+// SetLoad replaces the used resources of a schedulable host, until its next Update.
+func (x *Index) SetLoad(load *schedule.Host) {
+	was, _ := x.hosts.Get(load.ID)
+	x.replace(was, new(was.withLoad(*load, true)))
 }
 
 // UpdateVM replaces the ports, interfaces and devices of the record old with those of now. Either may be nil.
@@ -159,10 +165,9 @@ func newHost(n *logv1.Node) host {
 	return h
 }
 
-func (h host) withLoad(n *logv1.Node, overcommitMilli uint64) host {
-	load := candidate.Load(n, overcommitMilli)
+func (h host) withLoad(load schedule.Host, isSchedulable bool) host {
 	h.key, h.capacity, h.free, h.traits = load.Key(), front{amountsOf(load.Capacity)}, front{freeOf(&load)}, h.traits|schedulable
-	if !candidate.IsSchedulable(n) { // such hosts come last, and must not make their subtrees look free
+	if !isSchedulable { // such hosts come last, and must not make their subtrees look free
 		h.key, h.free, h.traits = "\xff"+h.key, front{}, h.traits&^schedulable
 	}
 	return h

@@ -81,7 +81,7 @@ func SmallLimits(c *Config) {
 		EventAge: uint64(chance.Pick(r, 0, 20*time.Second)), PerEntry: chance.Pick(r, 0, 2, 4), Repairs: chance.Pick(r, 0, 1, 2),
 		Drains: chance.Pick(r, 0, 1), Generations: chance.Pick(r, 0, 1, 2), Kernels: chance.Pick(r, 0, 1), OpenSessions: chance.Pick(r, 0, 1, 2),
 		StartFailures: chance.Pick(r, 0, 2), RefusedBoots: chance.Pick(r, 0, 2), Orphans: chance.Pick(r, 0, 1),
-		BatchBytes: chance.Pick(r, 0, 300, 3000), FlushBytes: chance.Pick(r, 0, 1, 2000),
+		BatchBytes: chance.Pick(r, 0, 300, 3000), FlushBytes: chance.Pick(r, 0, 1, 2000), Evictions: chance.Pick(r, 0, 1),
 	}
 }
 

@@ -38,7 +38,7 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 
 // exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
 func exposeKeys(tx *tx, n *logv1.Node) {
-	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index))
+	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 

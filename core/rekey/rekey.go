@@ -19,18 +19,19 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// maxEvictions is the number of evictions that the record keeps, so that their commands can be repeated.
-const maxEvictions = 16
-
 // HasHadKeys reports whether a node is or was a server.
 func HasHadKeys(n *logv1.Node) bool { return n.GetServerSince() != 0 }
 
-// Evict returns the record after the entry with an index has evicted a node.
-func Evict(old *logv1.Authority, n *logv1.Node, index uint64) *logv1.Authority {
+// Evict returns the record after the entry with an index has evicted a node. The record keeps the newest
+// limit evictions, so that their commands can be repeated, and all that are unfinished.
+func Evict(old *logv1.Authority, n *logv1.Node, index uint64, limit int) *logv1.Authority {
 	a := &logv1.Authority{}
 	proto.Merge(a, old)
 	a.Revision = index
-	a.Evictions = append(a.Evictions[max(0, len(a.Evictions)+1-maxEvictions):], &logv1.Eviction{Name: n.Name, NodeId: n.Id})
+	for len(a.Evictions) >= limit && a.Evictions[0].KeysReplaced {
+		a.Evictions = a.Evictions[1:]
+	}
+	a.Evictions = append(a.Evictions, &logv1.Eviction{Name: n.Name, NodeId: n.Id})
 	return a
 }
 

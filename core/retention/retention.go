@@ -24,6 +24,8 @@ type Limits struct {
 	StartFailures, RefusedBoots, Orphans int
 	// OpenSessions limits the sessions of all users together.
 	OpenSessions int
+	// Evictions limits the finished ones of Authority.evictions.
+	Evictions int
 	// BatchBytes limits the entries in one message of Raft, and those that one step applies. FlushBytes limits the
 	// changed records in one write, so that they don't delay the next append.
 	BatchBytes, FlushBytes int
@@ -40,7 +42,7 @@ func Current() Limits {
 		PerEntry: cmp.Or(o.PerEntry, 128), Repairs: cmp.Or(o.Repairs, 64), Drains: cmp.Or(o.Drains, 8),
 		Generations: cmp.Or(o.Generations, 5), Kernels: cmp.Or(o.Kernels, 4), OpenSessions: cmp.Or(o.OpenSessions, 1000),
 		StartFailures: cmp.Or(o.StartFailures, 8), RefusedBoots: cmp.Or(o.RefusedBoots, 8), Orphans: cmp.Or(o.Orphans, 64),
-		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10),
+		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10), Evictions: cmp.Or(o.Evictions, 16),
 	}
 }
 

@@ -99,6 +99,8 @@ func doubleCommand(args []string) int {
 		return 1
 	case failed != nil:
 		return reportError(failed)
+	case uint64(t.runs) != *seeds:
+		return reportError(fmt.Errorf("the two programs have both run only %d of the seeds: use a newer build for -against", t.runs))
 	}
 	fmt.Printf("%d double runs, %v simulated twice, in %v: always the same hash; %d failures\n",
 		t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))

@@ -60,8 +60,7 @@ func enumerateCommand(args []string) int {
 	return code
 }
 
-// runCrashPoints runs a worker's share of an enumeration: every step-th crash point from w.seed to
-// last.
+// runCrashPoints runs the crash points whose numbers a worker takes from its queue.
 func runCrashPoints(story string, w worldSelector, out *json.Encoder) int {
 	var seed uint64
 	name, n, _ := strings.Cut(story, "/")

@@ -59,7 +59,8 @@
 //
 // # Write-ahead log
 //
-// Each write is one frame of whole sectors. The first frame after a checkpoint begins at sector 0.
+// Each write is one frame of whole sectors. The first frame after a checkpoint begins at sector 0. The other
+// sectors of its 4 KiB blocks are written again, unchanged.
 //
 //	sector   crc (4 bytes), checkpoint (8), first sector of the frame (2), sectors of the frame (2), payload (496)
 //	payload  number of operations; for each: table, kind, key, and the value or the end of the range

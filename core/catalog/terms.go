@@ -45,6 +45,14 @@ func Labels(labels map[string]string) (terms []Term) {
 // OfVM returns the term of the snapshots of a VM.
 func OfVM(name string) Term { return Term("v" + name) }
 
+// OfFleet returns the term of the VMs with the annotation of a fleet.
+func OfFleet(name string) Term { return Term("f" + name) }
+
+// WithHypervisor returns the term of the hosts with a version of a hypervisor. No host has that of an empty version.
+func WithHypervisor(h logv1.Hypervisor, version string) Term {
+	return Term("y" + candidate.VersionClass(h, version))
+}
+
 // OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
 func OnNode(id uint64) Term { return Term("n" + strconv.FormatUint(id, 10)) }
 
@@ -112,6 +120,9 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	}
 	switch r := record.(type) {
 	case *logv1.VM:
+		if fleet := r.Tags.GetAnnotations()[vmspec.FleetAnnotation]; fleet != "" {
+			terms = append(terms, OfFleet(fleet))
+		}
 		for _, w := range r.Spec.GetNetworks() {
 			for _, p := range w.Ports {
 				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
@@ -119,6 +130,9 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 		}
 	case *logv1.Node:
 		terms, labels = appendIf(append(terms, Listed, AtLevel(r.Level)), HasNix, r.Host.GetFacts().GetNix()), candidate.Labels(r)
+		for _, h := range r.Host.GetFacts().GetHypervisors() {
+			terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
+		}
 	case *logv1.ClusterVolume:
 		terms = appendIf(terms, Listed, r.Owner == "")
 	case *logv1.ClusterNetwork:

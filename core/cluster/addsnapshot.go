@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -96,13 +98,13 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 		n.Ports = nil // clones get no ports either
 	}
 	n := s.specNeed(spec)
-	n.DiskMiB += vmspec.SnapshotMiB(spec)
+	n.DiskMiB, n.LiveClasses = n.DiskMiB+vmspec.SnapshotMiB(spec), []string{candidate.VersionClass(op.Hypervisor, op.Version)}
 	for h := range s.emptiestFirst(n) {
 		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
 			return node, nil
 		}
 	}
-	if slices.ContainsFunc(slices.Collect(s.Nodes), has) {
+	for range Find[*logv1.Node](s, "", catalog.WithHypervisor(op.Hypervisor, op.Version)) {
 		return nil, refuse(no, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
 	}
 	return nil, refuse(no, text.NoHostWithHypervisor, what)

@@ -248,7 +248,7 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 		name = p.Fleet.Name + "-" + name
 	}
 	other, isTaken := p.taken[name]
-	switch fleet := other.GetAnnotations()[FleetAnnotation]; {
+	switch fleet := other.GetAnnotations()[vmspec.FleetAnnotation]; {
 	case !isTaken:
 		return name, nil
 	case other == nil || IsMember(other, p.Fleet.Name):
@@ -277,7 +277,7 @@ func (p *Plan) compare(c *Change) {
 	c.Update = c.Build || c.NewImage || !proto.Equal(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[FleetAnnotation] != p.Fleet.Name
+	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.FleetAnnotation] != p.Fleet.Name
 
 	hasStarted := vm.Status.GetGeneration() != 0
 	switch {
@@ -321,7 +321,7 @@ func (c *Change) tagMask() (mask []string) {
 
 func differing(prefix string, old, wanted map[string]string) (mask []string) {
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
-		if value, ok := old[key]; (!ok || value != wanted[key]) && key != FleetAnnotation && key != RecordAnnotation {
+		if value, ok := old[key]; (!ok || value != wanted[key]) && key != vmspec.FleetAnnotation && key != vmspec.RecordAnnotation {
 			mask = append(mask, prefix+key)
 		}
 	}
@@ -506,7 +506,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 }
 
 func recordMask() []string {
-	return []string{"annotations." + FleetAnnotation, "annotations." + RecordAnnotation}
+	return []string{"annotations." + vmspec.FleetAnnotation, "annotations." + vmspec.RecordAnnotation}
 }
 
 // ValidName reports whether a fleet can have a name.

@@ -6,15 +6,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-)
-
-// The annotations of all that a deploy creates. Only admins may set them: see package permit.
-const (
-	// FleetAnnotation has the name of the fleet.
-	FleetAnnotation = "blixard/fleet"
-	// RecordAnnotation has a Record as JSON.
-	RecordAnnotation = "blixard/deploy"
 )
 
 // Owner is the user of a deploy, and the place of its files. An empty Source matches any.
@@ -54,7 +47,7 @@ type Record struct {
 
 // RecordOf returns the record in some annotations, or an empty one.
 func RecordOf(annotations map[string]string) (r Record) {
-	if json.Unmarshal([]byte(annotations[RecordAnnotation]), &r) != nil {
+	if json.Unmarshal([]byte(annotations[vmspec.RecordAnnotation]), &r) != nil {
 		return Record{}
 	}
 	return r
@@ -71,7 +64,7 @@ func (r Record) annotate(fleet string, own map[string]string) map[string]string 
 	text, _ := json.Marshal(r) // all fields have plain types
 	all := map[string]string{}
 	maps.Copy(all, own)
-	all[FleetAnnotation], all[RecordAnnotation] = fleet, string(text)
+	all[vmspec.FleetAnnotation], all[vmspec.RecordAnnotation] = fleet, string(text)
 	return all
 }
 
@@ -79,7 +72,7 @@ func (r Record) annotate(fleet string, own map[string]string) map[string]string 
 func IsMember(vm *blixardv1.VM, fleet string) bool {
 	r := RecordOf(vm.Annotations)
 	numbered := fmt.Sprint(r.Service, "-", r.Replica)
-	return vm.Annotations[FleetAnnotation] == fleet && r.Replica > 0 &&
+	return vm.Annotations[vmspec.FleetAnnotation] == fleet && r.Replica > 0 &&
 		slices.Contains([]string{r.Service, numbered, fleet + "-" + r.Service, fleet + "-" + numbered}, vm.Name)
 }
 

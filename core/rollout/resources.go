@@ -25,11 +25,11 @@ const (
 // IsVersionOf reports whether a secret has a value that a fleet's secret has or had. A new value gets a new name, such as
 // NAME.2. So it changes the specs of its users, and a rollback finds the old value.
 func IsVersionOf(s *blixardv1.Secret, fleet, name string) bool {
-	return s.Annotations[FleetAnnotation] == fleet && s.Annotations[secretAnnotation] == name
+	return s.Annotations[vmspec.FleetAnnotation] == fleet && s.Annotations[secretAnnotation] == name
 }
 
 func (p *Plan) owns(annotations map[string]string) bool {
-	return p.Fleet.Name != "" && annotations[FleetAnnotation] == p.Fleet.Name
+	return p.Fleet.Name != "" && annotations[vmspec.FleetAnnotation] == p.Fleet.Name
 }
 
 func (p *Plan) annotate(own map[string]string) map[string]string {
@@ -111,7 +111,7 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 		req.Name, req.Uid = name, old.Uid
 		p.Setup = append(p.Setup, req)
 	}
-	switch other := old.GetAnnotations()[FleetAnnotation]; {
+	switch other := old.GetAnnotations()[vmspec.FleetAnnotation]; {
 	case old == nil && v.External:
 		return missingExternal("volume", name)
 	case old == nil:

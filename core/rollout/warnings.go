@@ -33,7 +33,7 @@ func networksOf(spec *blixardv1.VMSpec) (names []string) {
 func (p *Plan) warnOfSharing(c *Change) {
 	old, service := c.Before.GetSpec(), c.group.Name
 	use := func(kind, name string, annotations map[string]string, isNew bool) {
-		if other := annotations[FleetAnnotation]; other != "" && other != p.Fleet.Name && isNew {
+		if other := annotations[vmspec.FleetAnnotation]; other != "" && other != p.Fleet.Name && isNew {
 			addOnce(&p.Warnings, "%s gets the %s %s of the fleet %s.", service, kind, name, other)
 		} else if !p.owns(annotations) {
 			addOnce(&p.Notes, "%s uses the %s %s, which is not part of the fleet.", service, kind, name)

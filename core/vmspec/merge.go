@@ -98,6 +98,14 @@ const (
 	maxAnnotation  = 4 << 10
 )
 
+// The annotations of all that a deploy creates. Only admins may set them: see package permit.
+const (
+	// FleetAnnotation has the name of the fleet.
+	FleetAnnotation = "blixard/fleet"
+	// RecordAnnotation has a rollout.Record as JSON.
+	RecordAnnotation = "blixard/deploy"
+)
+
 // ValidateAnnotations checks the annotations of a resource.
 func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
 	if n := len(annotations); n > maxAnnotations {

@@ -249,12 +249,12 @@ func (s diskService) awaitCreated(ctx context.Context, v *logv1.ClusterVolume) (
 }
 
 func (s diskService) ListLeftDisks(ctx context.Context, _ *blixardv1.ListLeftDisksRequest) (*blixardv1.ListLeftDisksResponse, error) {
-	list, _, unreachable, err := s.listLeftDisks(ctx)
+	list, _, unreachable, err := s.listLeftDisks(ctx, "")
 	return &blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: unreachable}, err
 }
 
 func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLeftDiskRequest) (*blixardv1.LeftDisk, error) {
-	d, host, err := s.findLeftDisk(ctx, req.Id)
+	d, host, err := s.findLeftDisk(ctx, req.Id, req.Node)
 	if err == nil {
 		err = s.requireOwnerRight(ctx, d)
 	}
@@ -279,11 +279,17 @@ func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) e
 // listTimeout limits the wait for hosts that don't respond.
 const listTimeout = 10 * time.Second
 
-// listLeftDisks asks every host for its left-behind disks, and returns the hosts that did not answer.
-func (s diskService) listLeftDisks(ctx context.Context) (list []*logv1.LeftDisk, hosts map[string]*logv1.Node, unreachable []string, err error) {
+// listLeftDisks asks one node, or with "" every host, for its left-behind disks, and returns the hosts that did not answer.
+func (s diskService) listLeftDisks(ctx context.Context, node string) (list []*logv1.LeftDisk, hosts map[string]*logv1.Node, unreachable []string, err error) {
 	view, err := s.store.State(ctx, true)
 	if err != nil {
 		return nil, nil, nil, err
+	}
+	nodes := view.Nodes
+	if n := view.NodeByName(node); n != nil {
+		nodes = slices.Values([]*logv1.Node{n})
+	} else if node != "" {
+		return nil, nil, nil, backend.NotFound(text.NodeNotFound, node)
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -291,10 +297,10 @@ func (s diskService) listLeftDisks(ctx context.Context) (list []*logv1.LeftDisk,
 	var mu sync.Mutex
 	var wait sync.WaitGroup
 	newest := map[string]uint64{} // by address
-	for n := range view.Nodes {
-		newest[n.Address] = max(newest[n.Address], n.Id)
+	for n := range nodes {
+		newest[n.Address] = max(newest[n.Address], n.Id, view.NodeAt(n.Address).GetId())
 	}
-	view.Nodes(func(n *logv1.Node) bool {
+	nodes(func(n *logv1.Node) bool {
 		if n.Host == nil || (n.Lost || !records.Responds(n)) && newest[n.Address] != n.Id { // the successor at the address would answer
 			return true
 		}
@@ -321,8 +327,8 @@ func (s diskService) listLeftDisks(ctx context.Context) (list []*logv1.LeftDisk,
 }
 
 // findLeftDisk returns the left-behind disk with an id, and its host.
-func (s diskService) findLeftDisk(ctx context.Context, id string) (*logv1.LeftDisk, *logv1.Node, error) {
-	list, hosts, unreachable, err := s.listLeftDisks(ctx)
+func (s diskService) findLeftDisk(ctx context.Context, id, node string) (*logv1.LeftDisk, *logv1.Node, error) {
+	list, hosts, unreachable, err := s.listLeftDisks(ctx, node)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -332,6 +338,9 @@ func (s diskService) findLeftDisk(ctx context.Context, id string) (*logv1.LeftDi
 		}
 	}
 	message := fmt.Sprintf("no host has a left-behind disk with the id %q", id)
+	if node != "" {
+		message = fmt.Sprintf("%s has no left-behind disk with the id %q", node, id)
+	}
 	if len(unreachable) > 0 {
 		message += "; " + strings.Join(unreachable, " and ") + " did not respond"
 	}
@@ -339,7 +348,7 @@ func (s diskService) findLeftDisk(ctx context.Context, id string) (*logv1.LeftDi
 }
 
 func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLeftDiskRequest) (*blixardv1.Volume, error) {
-	d, host, err := s.findLeftDisk(ctx, req.Id)
+	d, host, err := s.findLeftDisk(ctx, req.Id, req.Node)
 	if err == nil {
 		err = s.requireOwnerRight(ctx, d)
 	}

@@ -89,6 +89,7 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		for vm := range candidateVMs(view, after, req) {
 			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort, lastHostPort(req)))
+			matches = matches && (req.Fleet == "" || vm.GetTags().GetAnnotations()[vmspec.FleetAnnotation] == req.Fleet)
 			if matches && !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
 				return
 			}
@@ -115,6 +116,8 @@ func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsReque
 		for _, term := range catalog.NearPorts(req.HostPort, lastHostPort(req)) {
 			list = slices.AppendSeq(list, cluster.Find[*logv1.VM](view, after, term))
 		}
+	case req.Fleet != "":
+		return cluster.Find[*logv1.VM](view, after, append(catalog.Labels(req.Labels), catalog.OfFleet(req.Fleet))...)
 	case len(req.Labels) > 0:
 		return cluster.Find[*logv1.VM](view, after, catalog.Labels(req.Labels)...)
 	default:

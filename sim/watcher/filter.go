@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -27,6 +28,9 @@ func (x *watcher) checkFilters(v *cluster.State) {
 	checkFilter(x, v, slices.Collect(v.Volumes), func(o *logv1.ClusterVolume) bool { return o.Owner == "" }, catalog.Listed)
 	checkFilter(x, v, slices.Collect(v.Nodes), func(n *logv1.Node) bool { return n.Host.GetFacts().GetNix() }, catalog.Listed, catalog.HasNix)
 	if len(vms) > 0 {
+		fleetOf := func(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/fleet"] }
+		fleet := cmp.Or(fleetOf(chance.Pick(x.rand, vms...)), "other")
+		checkFilter(x, v, vms, func(vm *logv1.VM) bool { return fleetOf(vm) == fleet }, catalog.OfFleet(fleet))
 		name := chance.Pick(x.rand, vms...).Name
 		checkFilter(x, v, slices.Collect(v.Snapshots), func(s *logv1.VMSnapshot) bool { return s.Vm == name }, catalog.OfVM(name))
 	}

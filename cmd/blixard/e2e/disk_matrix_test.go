@@ -712,7 +712,7 @@ func (m *matrix) attachLeft() {
 		m.recordFault("the metric for left-behind disks is %v", bytes)
 	}
 	m.Must("disk", "attach", "9-9", "found")
-	m.Must("-y", "disk", "delete", "9-8")
+	m.Must("-y", "disk", "delete", "9-8", "--host", node)
 	if out := m.Must("disk", "list", "--left", "-o", "name"); strings.Contains(out, "9-") {
 		m.recordFault("left after both have gone: %s", out)
 	}

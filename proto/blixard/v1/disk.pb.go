@@ -963,7 +963,9 @@ type AttachLeftDiskRequest struct {
 	// LeftDisk.id
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The name of the new volume.
-	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	// LeftDisk.node. Empty: each host is asked for the disk.
+	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1019,10 +1021,19 @@ func (x *AttachLeftDiskRequest) GetVolume() string {
 	return ""
 }
 
+func (x *AttachLeftDiskRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 type DeleteLeftDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// LeftDisk.id
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// LeftDisk.node. Empty: each host is asked for the disk.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1060,6 +1071,13 @@ func (*DeleteLeftDiskRequest) Descriptor() ([]byte, []int) {
 func (x *DeleteLeftDiskRequest) GetId() string {
 	if x != nil {
 		return x.Id
+	}
+	return ""
+}
+
+func (x *DeleteLeftDiskRequest) GetNode() string {
+	if x != nil {
+		return x.Node
 	}
 	return ""
 }
@@ -1135,14 +1153,16 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x14ListLeftDisksRequest\"p\n" +
 	"\x15ListLeftDisksResponse\x12*\n" +
 	"\x05disks\x18\x01 \x03(\v2\x14.blixard.v1.LeftDiskR\x05disks\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"^\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"r\n" +
 	"\x15AttachLeftDiskRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06volume\x18\x03 \x01(\tR\x06volume\"'\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\";\n" +
 	"\x15DeleteLeftDiskRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id2\xdf\x03\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node2\xdf\x03\n" +
 	"\vDiskService\x12G\n" +
 	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12S\n" +
 	"\fCaptureDisks\x12\x1f.blixard.v1.CaptureDisksRequest\x1a .blixard.v1.CaptureDisksResponse0\x01\x12C\n" +

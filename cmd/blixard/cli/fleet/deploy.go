@@ -164,7 +164,11 @@ func (c *DeployCmd) printResult(s *session.Session, plan *rollout.Plan, text *bl
 	if s.Format.IsTable() && (c.DryRun || c.Down || !text.Changes) {
 		return nil
 	}
-	all, err := s.ListVMs(nil, false)
+	fleet := plan.Fleet.Name
+	if c.DryRun { // a VM may get the name of the fleet only with this deploy
+		fleet = ""
+	}
+	all, err := s.ListFleet(fleet, false)
 	if err != nil {
 		return err
 	}

@@ -140,7 +140,7 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
-	all, err := s.ListVMs(nil, false)
+	all, err := s.ListFleet(src.fleet.Name, false)
 	if err != nil {
 		return err
 	}

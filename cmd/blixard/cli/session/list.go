@@ -20,6 +20,13 @@ func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.List
 	})
 }
 
+// ListFleet returns the VMs with the annotation of a fleet, or all VMs if its name is empty.
+func (s *Session) ListFleet(name string, stale bool) (*blixardv1.ListVMsResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Fleet: name})
+	})
+}
+
 // ListGenerations returns the generations of a VM, newest first.
 func (s *Session) ListGenerations(vm string) ([]*blixardv1.VMGeneration, error) {
 	r, err := s.API.VM.ListVMGenerations(s.ctx, &blixardv1.ListVMGenerationsRequest{Name: vm})

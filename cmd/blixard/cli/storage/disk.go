@@ -86,11 +86,12 @@ func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
 type diskAttachCmd struct {
 	ID     string `arg:"" name:"id" help:"The disk, as 'disk list --left' shows it."`
 	Volume string `arg:"" help:"Name of the new volume."`
+	Host   string `placeholder:"NODE" help:"Host that has the disk (default: ask each host)." predictor:"node"`
 }
 
 func (c *diskAttachCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume})
+		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume, Node: c.Host})
 		if err != nil {
 			return err
 		}
@@ -99,7 +100,8 @@ func (c *diskAttachCmd) Run(s *session.Session) error {
 }
 
 type diskDeleteCmd struct {
-	IDs []string `arg:"" name:"id" help:"The disks, as 'disk list --left' shows them."`
+	IDs  []string `arg:"" name:"id" help:"The disks, as 'disk list --left' shows them."`
+	Host string   `placeholder:"NODE" help:"Host that has the disks (default: ask each host)." predictor:"node"`
 }
 
 func (c *diskDeleteCmd) Run(s *session.Session) error {
@@ -108,7 +110,7 @@ func (c *diskDeleteCmd) Run(s *session.Session) error {
 	}
 	var deleted []output.Result
 	err := s.ChangeEach(c.IDs, func(id string) error {
-		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id})
+		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id, Node: c.Host})
 		if err == nil {
 			deleted = append(deleted, output.Result{Message: r, Table: leftoverTable(r)})
 		}

@@ -23,7 +23,7 @@ func keepFleet(vms []*blixardv1.VM, fleet string) []*blixardv1.VM {
 
 // showFleet shows the logs of all VMs of a fleet. With --follow, it also finds those that a later deploy creates.
 func (c *LogsCmd) showFleet(s *session.Session) error {
-	all, err := s.ListVMs(nil, false)
+	all, err := s.ListFleet(c.Fleet, false)
 	if err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (c *LogsCmd) showFleet(s *session.Session) error {
 			return context.Cause(s.Context())
 		case <-time.After(2 * time.Second):
 		}
-		all, _ = s.ListVMs(nil, true) // the logs continue during an outage
+		all, _ = s.ListFleet(c.Fleet, true) // the logs continue during an outage
 		vms = keepFleet(all.GetVms(), c.Fleet)
 	}
 }

@@ -29,7 +29,7 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	list, err := s.ListVMs(nil, false)
+	list, err := s.ListFleet(c.Fleet, false)
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/rollout"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/specfile"
@@ -64,7 +65,7 @@ func (c *unshareCmd) Run(s *session.Session) error {
 // volumeFor returns the name of the volume for a share. In a fleet, a deploy finds it also after the VM's deletion.
 func volumeFor(vm *blixardv1.VM, share *blixardv1.Share) string {
 	f := specfile.Fleet{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
-	return project.LocalVolumeName(cmp.Or(vm.Annotations[rollout.FleetAnnotation], vm.Name), f.Relative(share.Source))
+	return project.LocalVolumeName(cmp.Or(vm.Annotations[vmspec.FleetAnnotation], vm.Name), f.Relative(share.Source))
 }
 
 func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
@@ -93,8 +94,8 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 // replaceShares gives a stopped VM copies in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d, annotations := draft.Of(vm), map[string]string{}
-	if fleet, ok := vm.Annotations[rollout.FleetAnnotation]; ok {
-		annotations[rollout.FleetAnnotation], annotations[rollout.RecordAnnotation] = fleet, vm.Annotations[rollout.RecordAnnotation]
+	if fleet, ok := vm.Annotations[vmspec.FleetAnnotation]; ok {
+		annotations[vmspec.FleetAnnotation], annotations[vmspec.RecordAnnotation] = fleet, vm.Annotations[vmspec.RecordAnnotation]
 	}
 	shares := slices.DeleteFunc(slices.Clone(vm.Spec.Shares), func(share *blixardv1.Share) bool { return !isLiveShare(share) })
 	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, isLiveShare)

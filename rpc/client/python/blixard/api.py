@@ -914,6 +914,8 @@ class AttachLeftDiskRequest(TypedDict, total=False):
     id: str
     # The name of the new volume.
     volume: str
+    # LeftDisk.node. Empty: each host is asked for the disk.
+    node: str
 
 
 class Volume(TypedDict, total=False):
@@ -996,6 +998,8 @@ class VolumeCopy(TypedDict, total=False):
 class DeleteLeftDiskRequest(TypedDict, total=False):
     # LeftDisk.id
     id: str
+    # LeftDisk.node. Empty: each host is asked for the disk.
+    node: str
 
 
 class ListEventsRequest(TypedDict, total=False):
@@ -2653,6 +2657,8 @@ class ListVMsRequest(TypedDict, total=False):
     hostPort: int
     # The number of ports from host_port of which one is enough (default 1).
     hostPortCount: int
+    # Only VMs with this value of the annotation blixard/fleet.
+    fleet: str
 
 
 class ListVMsResponse(TypedDict, total=False):

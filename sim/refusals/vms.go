@@ -146,6 +146,14 @@ func (p *prediction) resolvedSpec(spec *logv1.VMSpec, old *logv1.VM, isBeforeUpl
 	p.may(text.UnnamedVolumeUnused, len(old.GetVolumes()) > 0)
 }
 
+// hasUnnamedVolumes reports whether the next spec of a VM may have volumes that keep it on its host in spite of replace (docs/images.md).
+func (p *prediction) hasUnnamedVolumes(vm *logv1.VM, spec *logv1.VMSpec) bool {
+	c := spec.GetContainer()
+	return c != nil && (len(vm.Volumes)+len(c.Volumes) > 0 || newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
+		return len(a.Container.GetVolumes()) > 0 && hasName(a, c.Reference)
+	}))
+}
+
 // replacedSpec has the refusals for the next spec of a VM. A spec that equals the present one passes most of them.
 func (p *prediction) replacedSpec(vm *logv1.VM, spec *logv1.VMSpec) {
 	rule := p.may
@@ -157,7 +165,7 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *logv1.VMSpec) {
 	rule(text.VolumesWhileMoving, vm.Placement != nil && vm.Migration.GetOther() != nil && len(spec.GetVolumes()) > 0)
 	rule(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 	p.may(text.VolumesWhileMoving, vm.Migration.GetOther() != nil && (len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetContainer() != nil))
-	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
+	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && (spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE || p.hasUnnamedVolumes(vm, spec)))
 	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
 		grows := !vm.Deallocated && spec.GetFlake() == nil && spec.GetMemoryMib() > vm.Spec.MemoryMib
 		p.must(text.UpdateDoesNotFit, grows && p.cannotFit(host, spec, vm.Placement))

@@ -57,10 +57,15 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 }
 
 // updateFound follows the label of a found copy. A session of the old cluster may still store its last order.
+// A file that has vanished counts as partial, so that its label still shows which sessions have begun.
 func (e *Edit) updateFound(node uint64, r *logv1.VolumeReport) {
 	f, label := foundOn(e.Volume, node), r.Replication.GetLabel()
 	if f != nil && f.Id.Copy == r.Copy && label != nil && len(label.Members) <= maxMembers {
 		f.Label = label
+	}
+	if f != nil && r.Absent {
+		f.Label = logv1.Clone(f.Label)
+		f.Label.Partial = true
 	}
 }
 

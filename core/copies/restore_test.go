@@ -132,3 +132,17 @@ func TestRestoreFollowsLabelThatLosesMember(t *testing.T) {
 		t.Errorf("the volume still waits for a copy that the writer has dropped: %s", describeCopies(e.Volume))
 	}
 }
+
+// Seed 1286630: the status advised a recovery from a file that had vanished during the search.
+func TestRestoredVolumeIsLostWhileItsLastCopyIsGone(t *testing.T) {
+	s, v := restored(map[uint64]*logv1.CopyLabel{2: label(0, 5)})
+	e := s.Edit(v)
+	e.Observe(2, &logv1.VolumeReport{Absent: true}, 0)
+	if e.continueSearch(); !s.IsLost(e.Volume) {
+		t.Fatalf("the volume can be neither recovered nor given up: %v", e.Volume.Status)
+	}
+	e.Observe(2, &logv1.VolumeReport{Copy: 2, Replication: &logv1.ReplicationReport{Label: label(0, 5)}}, 0)
+	if e.continueSearch(); s.IsLost(e.Volume) {
+		t.Error("the volume is lost, although its file has returned")
+	}
+}

@@ -40,6 +40,7 @@ type volumesChecker struct {
 }
 
 func (ck *volumesChecker) subscribe(w *env) {
+	on(w, func(e world.VolumeVanished) { ck.onVanish(w, e.UID) })
 	*ck = newVolumesChecker()
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
@@ -156,6 +157,15 @@ func (ck *volumesChecker) onRestore(w *env) {
 		ck.untraceable[v.Uid] = ck.untraceable[v.Uid] || !v.Status.GetMade() || !stayed && (!followed || w.VanishedVolumes[v.Uid] != nil)
 		return true
 	})
+}
+
+// onVanish records that a restored cluster need not find a volume on a host where a fault has deleted its copy.
+func (ck *volumesChecker) onVanish(w *env, uid string) {
+	for _, v := range world.SortedValues(w.Newest.Volumes) {
+		if m := w.ByID(ck.survivors[v.Name]); v.Uid == uid && v.Replication != nil && m != nil && m.Volumes[uid] == nil {
+			delete(ck.survivors, v.Name)
+		}
+	}
 }
 
 // onHandover records that a restored cluster need not find the volumes of a guest. A host of the

@@ -20,7 +20,7 @@ type Term string
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
 	Listed Term = "*"
-	// Searching is a term of the VMs whose disks are searched, and of the hosts that have not reported theirs.
+	// Searching is a term of the VMs whose disks are searched, of the volumes whose copies are, and of the hosts that have not reported theirs.
 	Searching Term = "s"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
 	CallsPeers Term = "c"
@@ -159,6 +159,8 @@ func appendState(terms []Term, record proto.Message) []Term {
 		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
 		terms = appendIf(terms, CallsPeers, isPlaced && (records.IsMigrating(r) || r.Status.GetBuiltGeneration() != r.SpecGeneration))
 		return appendNodes(appendIf(terms, Searching, r.Searching), r.Runner.GetNodes())
+	case *logv1.ClusterVolume:
+		return appendIf(terms, Searching, r.Replication.GetSearching())
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
 		return appendIf(appendIf(terms, Searching, r.Host.GetUnsearched()), HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)

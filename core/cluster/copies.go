@@ -150,9 +150,8 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	}
 	v, old := e.Volume, tx.Volume(e.Volume.Name)
 	was, is := copies.Reservations(old), copies.Reservations(v)
-	all := maps.Clone(was)
-	maps.Copy(all, is)
-	for _, id := range slices.Sorted(maps.Keys(all)) {
+	ids := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(was)), maps.Keys(is)))))
+	for _, id := range ids {
 		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
 			n = copyNode(n)
 			if reserve.AddDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
@@ -169,7 +168,7 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	if old.Replication.GetSearching() != v.Replication.GetSearching() {
 		tx.notifyVolumeUsers(v)
 	}
-	if tx.retryDrains(); len(e.Events) > 0 { // a drain waits for copies
+	if tx.retryDrains(); len(e.Events) > 0 || slices.ContainsFunc(ids, func(id uint64) bool { return is[id] < was[id] }) { // a drain waits for copies
 		tx.retryPending()
 	}
 }

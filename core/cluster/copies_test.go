@@ -425,6 +425,17 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
 }
 
+// Seed 1288343: the space was offered only when the mirror was deleted too.
+func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
+	s := newCopyFixture(t)
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.runHosts()
+	tx := &tx{State: s.State.Freeze()}
+	tx.meta = clone(tx.meta)
+	tx.dropVolume(tx.Volume("spare"), copyNode(tx.NodeByName("cat")))
+	wantEqual(t, tx.meta.PlaceMore, true)
+}
+
 // Seed 820925: a new disk without a host kept the other volume from its third copy.
 func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 	s := newCopyFixture(t)

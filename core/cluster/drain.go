@@ -134,7 +134,7 @@ func (tx *tx) retryDrains() {
 	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
-// touchDrains calls retryDrains if a version of a changed record is on a host that is being emptied. The version may be nil.
+// touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or on a host that is being emptied.
 func touchDrains(tx *tx, record proto.Message) {
 	if tx.idx.DrainedNodes.Len() == 0 {
 		return
@@ -151,7 +151,7 @@ func touchDrains(tx *tx, record proto.Message) {
 	case *logv1.VMSnapshot:
 		hosts = append(hosts, r.NodeId)
 	}
-	if slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
+	if vm, _ := record.(*logv1.VM); vm.GetSpec().GetService() != "" || slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
 		tx.retryDrains()
 	}
 }

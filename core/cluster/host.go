@@ -140,7 +140,7 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 	if k := len(n.Host.RefusedBoots); k > tx.retention.RefusedBoots {
 		n.Host.RefusedBoots = n.Host.RefusedBoots[k-tx.retention.RefusedBoots:]
 	}
-	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != epoch.Cloned { // a fence may overtake the report of a clone
 		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !tx.Earlier(n)
 		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), tx.index
 	}
@@ -183,8 +183,10 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 // unresponsive instead.
 func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed ||
-		op.Lapsed && old.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE { // the fence has overtaken the report of a host that responds
+	if op.Lapsed && old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		op = &logv1.SuspectOp{Epoch: op.Epoch} // after the fence, the report only shows that the host responds
+	}
+	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
 		return nil
 	}
 	n := clone(old)

@@ -87,12 +87,6 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	tx.putRecord(volumeKey(v.Name), v)
 }
 
-// isStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
-// order.
-func isStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
-	return (v.Copy != 0 || v.Replication != nil) && revision < v.OrderRevision
-}
-
 // copyGone reports whether r shows that a copy marked for removal no longer exists. An arriving copy
 // that became a full volume counts as gone, and remains as an orphan. This case arises after a
 // restore from a backup made during the migration.

@@ -115,9 +115,6 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
-	if vm.Spec.GetService() != "" {
-		tx.retryDrains() // a replica can relieve another
-	}
 	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
 		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision

@@ -59,6 +59,18 @@ func TestVolumeOnOtherHostIsNotCreatedForItsReader(t *testing.T) {
 	wantFields(t, s.Volume("store"), fields{"Node": "ant", "Status.Made": true})
 }
 
+func TestSearchNoticesVanishedCopyWithoutOrder(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.requestVolume("store", 20, "ant")
+	s := old.restored()
+	label := &logv1.CopyLabel{Session: &logv1.Incarnation{Generation: 1, Index: 901}}
+	s.reportVolume("bee", "store", fields{"Copy": 900, "Replication": &logv1.ReplicationReport{Label: label, Key: make([]byte, 32)}})
+	report := s.reportOf("bee")
+	report.Volumes = s.UnrecordedVolumes(s.id("bee"), &logv1.VolumeInventory{Sequence: 1000})
+	wantEqual(t, len(report.Volumes.GetChanged()), 1)
+	wantEqual(t, observeCopy(s.State, s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
+}
+
 func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 	old := webScene(t, statefulSpec())
 	own := &logv1.VolumeReport{Uid: "7-900.disk-data", Name: "web.data." + old.VM("web").Uid,

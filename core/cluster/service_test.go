@@ -157,6 +157,19 @@ func TestDrainAwaitsReportOfReturnedReplica(t *testing.T) {
 	wantEqual(t, service.ReliefFor(vm, nil).Await, "web")
 }
 
+// Seed 1288528: the drain still waited for a replica that was paused on another host.
+func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("web-1", replicaSpec("web"))
+	s.addHost("bee")
+	s.addVM("web-2", replicaSpec("web"))
+	s.observe("web-1", asServing)
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	tx := s.lastTx()
+	touchDrains(tx, s.VM("web-2"))
+	wantEqual(t, tx.meta.DrainMore, true)
+}
+
 // Seed 1227199: the dry run counted a replica as healthy that the same drain stops first.
 func TestDryRunCountsReplicasThatItStops(t *testing.T) {
 	for _, how := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_WAIT, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE} {

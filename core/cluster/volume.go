@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/layers"
@@ -251,7 +252,7 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
 		reserve.AddDisk(node, -int64(reserve.VolumeMiB(v)))
 	}
-	if len(v.Copies) > 0 {
+	if tx.retryPending(); len(v.Copies) > 0 {
 		v = clone(v)
 		v.NodeId, v.Node, v.Status.Message = 0, "", text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 		tx.putRecord(volumeKey(v.Name), v)
@@ -473,7 +474,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 			if isRecordable {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !isStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
+		case !copies.IsStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -489,6 +490,11 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 		}
 		return true
 	})
+	for v := range Find[*logv1.ClusterVolume](s, "", catalog.Searching) { // without an order, a host does not report a copy as absent
+		if r := (&logv1.VolumeReport{Uid: v.Uid, Absent: true}); !seen[v.Uid] && v.NodeId != node && observeCopy(s, node, r, inv.Revision) != nil {
+			news.Changed = append(news.Changed, r)
+		}
+	}
 	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) })
 	if same && len(news.Changed) == 0 && len(news.Gone) == 0 {
 		return nil
@@ -502,7 +508,7 @@ func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
 	if v.Deleting {
 		return revision >= v.OrderRevision
 	}
-	return !isStaleInventory(v, revision) && !v.Replication.GetSearching() && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
+	return !copies.IsStaleInventory(v, revision) && !v.Replication.GetSearching() && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
@@ -546,7 +552,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
-		isStale := old == nil || isStaleInventory(old, news.Revision)
+		isStale := old == nil || copies.IsStaleInventory(old, news.Revision)
 		if e := observeCopy(tx.State, n.Id, r, news.Revision); e != nil {
 			storeEdit(tx, e)
 			old = e.Volume

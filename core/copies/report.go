@@ -87,3 +87,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	}
 	m.Error, m.Partial = why, r.Replication.GetLabel() == nil || r.Replication.Label.Partial
 }
+
+// IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
+// order.
+func IsStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
+	return (v.Copy != 0 || v.Replication != nil) && revision < v.OrderRevision
+}

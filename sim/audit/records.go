@@ -239,7 +239,8 @@ func (e *entry) checkNode(was, is *logv1.Node) {
 			fence.Off == (h.EpochState == logv1.EpochState_EPOCH_STATE_OFF))
 	}
 	if op := e.cmd.GetSuspect(); op.GetNodeId() == is.Id && h.HeardRevision == e.meta.Applied {
-		e.require("suspect", op.Epoch == h.Epoch && h.Suspect == op.Suspect && (op.Suspect || !h.Off))
+		isLate := op.Lapsed && h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE // the host responds, and has no lease to lose
+		e.require("suspect", op.Epoch == h.Epoch && h.Suspect == (op.Suspect && !isLate) && (h.Suspect || !h.Off))
 		e.require("the silence", h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE ||
 			h.Lapsed == op.Lapsed && h.SilentEarlier == op.UnknownOutage && (h.SilentSince != nil) == (op.Suspect && !op.Lapsed))
 	}

@@ -36,6 +36,7 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		line = "+" + name
 	case *blixardv1.UpdateVMRequest:
 		if vm.Annotations = req.Annotations; req.Spec != nil {
+			vm.Status.Generation = max(vm.Status.Generation, 1) // it has started since the plan
 			vm.Spec, vm.Generation = req.Spec, vm.Generation+1
 		}
 	case *blixardv1.RestartVMRequest:
@@ -118,6 +119,14 @@ func service(name, image string, volumes ...string) *Service {
 
 func shop(services ...*Service) *Fleet {
 	return &Fleet{Name: "shop", Services: services, Volumes: []Resource[*blixardv1.CreateVolumeRequest]{{Create: &blixardv1.CreateVolumeRequest{Name: "data"}}}}
+}
+
+// Seed 1300159: the deploy had accepted a broken version that never ran.
+func TestRolloutRestartsVMThatStartedAfterThePlan(t *testing.T) {
+	c := newFake(t, 1)
+	c.expect(shop(service("web", "w:1")), Options{}, "+data +web up:web")
+	c.VMs[0].Status.Generation = 0
+	c.expect(shop(service("web", "w:2")), Options{}, "restart:web up:web")
 }
 
 func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {

@@ -262,6 +262,13 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 	if t.verb == awaitUp || v.isDone || !t.isInRelease() && !t.Down {
 		return true, nil
 	}
+	if r.hasStartedTooEarly(t.Change, v) {
+		s := &schedule{}
+		s.add(filter([]*Change{t.Change}, func(c *Change) bool { return isNix(c.Spec) }), awaitBuilt)
+		s.add([]*Change{t.Change}, restart, awaitUp, awaitStable)
+		r.tasks = slices.Insert(r.tasks, 1, s.tasks...)
+		return true, nil
+	}
 	monitor := t.group.Update.MonitorMs
 	if st.Health == 0 && !isNix(t.Spec) {
 		monitor = cmp.Or(monitor, defaultMonitorMs)
@@ -272,6 +279,12 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		r.report(t.Change, "%s", r.describeStart(v, ""))
 	}
 	return v.isDone, nil
+}
+
+// hasStartedTooEarly reports whether a VM had not started at the time of the plan, and then did so before it got its new spec.
+func (r *Rollout) hasStartedTooEarly(c *Change, v *progress) bool {
+	started := v.seen.Status.Generation
+	return c.Before.GetStatus().GetGeneration() == 0 && v.submitted && !v.restarted && r.Failure == nil && started != 0 && started < v.changed.Generation
 }
 
 // describeStart returns what is known about a VM that is up. The copula precedes an adjective.

@@ -39,7 +39,7 @@ func (l *Losses) CheckEntry(before newest.Records, changes []cluster.Change) {
 			if is.Status.GetPhase() != lost || before.Volume(is.Name).GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY {
 				continue
 			}
-			if m := l.hostOf(is.NodeId, is.Uid); m != nil && m.Volumes[is.Uid] != nil && m.Volumes[is.Uid].Copy == is.Copy && !m.Volumes[is.Uid].Arriving {
+			if m := l.hostOf(is.NodeId, is.Uid); m != nil && isComplete(m.Volumes[is.Uid]) && m.Volumes[is.Uid].Copy == is.Copy {
 				w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it", c.Index, is.Name, m.Name)
 			}
 		case *logv1.VM:
@@ -54,6 +54,11 @@ func (l *Losses) CheckEntry(before newest.Records, changes []cluster.Change) {
 			}
 		}
 	}
+}
+
+// isComplete reports whether a file exists and has the data of its volume. A copy that is only partly caught up does not (docs/copies.md).
+func isComplete(v *world.Volume) bool {
+	return v != nil && !v.Arriving && (v.Blocks == nil || !v.Blocks.Label.GetPartial())
 }
 
 // hostOf returns the machine of a member, or nil if a fault has taken the file with a uid.

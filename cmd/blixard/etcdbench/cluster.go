@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,6 +24,8 @@ type cluster struct {
 	processes []*exec.Cmd
 	// dial returns the client with a number. Client 0 begins at the leader, and the others begin evenly spread.
 	dial func(i int) (conn, error)
+	// names counts the creates.
+	names atomic.Int64
 }
 
 // A conn is one client with its own connection.

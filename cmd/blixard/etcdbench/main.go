@@ -59,12 +59,12 @@ func main() {
 func compare(ctx context.Context, systems []system, rounds int) error {
 	results := make([][]result, len(systems))
 	for round := range rounds {
-		for i, s := range systems {
-			fmt.Fprintf(os.Stderr, "round %d of %d: %s\n", round+1, rounds, s.name)
-			r, err := measure(ctx, s)
-			if err != nil {
-				return fmt.Errorf("%s: %w", s.name, err)
-			}
+		fmt.Fprintf(os.Stderr, "round %d of %d\n", round+1, rounds)
+		measured, err := measureRound(ctx, systems)
+		if err != nil {
+			return err
+		}
+		for i, r := range measured {
 			results[i] = append(results[i], r)
 		}
 	}

@@ -14,10 +14,10 @@ type row struct {
 }
 
 var rows = []row{
-	{"creates a second", "", "1.2", func(r result, i int) float64 { return r.creates[i].perSecond }},
-	{"CPU for a create", ", µs", "1.0", func(r result, i int) float64 { return r.creates[i].cpuUs }},
-	{"99th percentile of a create", ", ms", "1.0", func(r result, i int) float64 { return r.creates[i].p99Ms }},
-	{"linearizable reads a second", "", "1.5", func(r result, i int) float64 { return r.reads[i].perSecond }},
+	{"creates a second", "", "1.2", func(r result, i int) float64 { return r.creates[i].perSecond() }},
+	{"CPU for a create", ", µs", "1.0", func(r result, i int) float64 { return r.creates[i].cpuUs() }},
+	{"99th percentile of a create", ", ms", "1.0", func(r result, i int) float64 { return r.creates[i].p99Ms() }},
+	{"linearizable reads a second", "", "1.5", func(r result, i int) float64 { return r.reads[i].perSecond() }},
 	{"memory of the three servers afterwards", ", MiB", "1.5", func(r result, i int) float64 {
 		if i < len(loads)-1 {
 			return 0

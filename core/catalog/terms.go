@@ -20,7 +20,7 @@ type Term string
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
 	Listed Term = "*"
-	// Searching is a term of the VMs whose disks are searched, of the volumes whose copies are, and of the hosts that have not reported theirs.
+	// Searching is a term of the VMs and volumes whose data are searched, and of the hosts that have not reported theirs.
 	Searching Term = "s"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
 	CallsPeers Term = "c"

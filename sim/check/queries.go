@@ -82,8 +82,7 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 // explainVM checks and returns the explanation of a VM, with at most limit hosts. 0: all.
 func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message {
 	e, _ := v.Explain(vm.Name, limit)
-	reason := vm.Status.GetReason()
-	waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
+	waits := slices.Contains([]string{"NoHostFits", cluster.NoHostCan}, vm.Status.GetReason()) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
 	for _, verdict := range e.Verdicts {
 		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
 			w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",

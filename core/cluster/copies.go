@@ -150,7 +150,9 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	}
 	v, old := e.Volume, tx.Volume(e.Volume.Name)
 	was, is := copies.Reservations(old), copies.Reservations(v)
-	ids := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(was)), maps.Keys(is)))))
+	all := maps.Clone(was)
+	maps.Copy(all, is)
+	ids := slices.Sorted(maps.Keys(all))
 	for _, id := range ids {
 		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
 			n = copyNode(n)

@@ -26,14 +26,14 @@ func (ck *memoryChecker) onGuestStart(w *env, g *world.Guest) {
 	}
 }
 
-// onEntry checks the guests of VMs whose reservation has changed.
+// onEntry checks the guests of VMs whose reservation has changed. A backup has no reservation for a guest that started later.
 func (ck *memoryChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
 		if c.New == nil || c.Old.GetPlacement().GetMemoryMib() == c.New.Placement.GetMemoryMib() {
 			continue
 		}
 		w.EachGuest(func(g *world.Guest) {
-			if g.Instance.UID == c.New.Uid {
+			if g.Instance.UID == c.New.Uid && (n.Meta.Restored == 0 || g.BootMiB <= c.Old.GetPlacement().GetMemoryMib()) {
 				ck.checkGuest(w, g, c.New)
 			}
 		})

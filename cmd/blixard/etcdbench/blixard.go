@@ -10,20 +10,12 @@ import (
 	"slices"
 	"syscall"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
 const hostCount = 3
-
-var errNoBatches = errors.New("the system has no batches")
-
-func lacksBatches(err error) bool {
-	return errors.Is(err, errNoBatches) || connect.CodeOf(err) == connect.CodeUnimplemented
-}
 
 // blixard returns a system whose VMs are all placed, or all too large for each host.
 func blixard(name, program string, placed bool) system {
@@ -32,7 +24,7 @@ func blixard(name, program string, placed bool) system {
 	if placed {
 		kind, spec.MemoryBytes = ", VMs that are placed", 32<<20
 	}
-	return system{name + kind, func(ctx context.Context, c *cluster) error {
+	return system{name: name + kind, start: func(ctx context.Context, c *cluster) error {
 		token, servers, err := startBlixard(ctx, c, program)
 		c.dial = func(i int) (conn, error) {
 			first := i % serverCount

@@ -75,6 +75,18 @@ func (c *cluster) usage() (cpu, resident float64, err error) {
 	return cpu, resident, nil
 }
 
+// awaitIdle returns the CPU seconds of the servers, once they use less than a quarter of a core.
+func (c *cluster) awaitIdle(ctx context.Context) (cpu float64, err error) {
+	earlier := -1.0
+	err = await(ctx, "idle servers", func(context.Context) (err error) {
+		if cpu, _, err = c.usage(); err == nil && cpu-earlier > retryInterval.Seconds()/4 {
+			earlier, err = cpu, errors.New("the servers are busy")
+		}
+		return err
+	})
+	return cpu, err
+}
+
 // freeAddresses returns n different loopback addresses.
 func freeAddresses(n int) (addresses []string, err error) {
 	for range n {
@@ -88,6 +100,8 @@ func freeAddresses(n int) (addresses []string, err error) {
 	return addresses, nil
 }
 
+const retryInterval = 100 * time.Millisecond
+
 // await repeats try until it succeeds, for at most a minute.
 func await(ctx context.Context, what string, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -100,7 +114,7 @@ func await(ctx context.Context, what string, try func(context.Context) error) er
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for %s: %w", what, errors.Join(err, ctx.Err()))
-		case <-time.After(100 * time.Millisecond):
+		case <-time.After(retryInterval):
 		}
 	}
 }

@@ -3,7 +3,6 @@ module github.com/blixard/blixard/cmd/blixard/etcdbench
 go 1.26.0
 
 require (
-	connectrpc.com/connect v1.21.1
 	github.com/blixard/blixard v0.0.0
 	github.com/prometheus/procfs v0.17.0
 	go.etcd.io/etcd/client/v3 v3.6.16
@@ -14,6 +13,7 @@ require (
 )
 
 require (
+	connectrpc.com/connect v1.21.1 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect

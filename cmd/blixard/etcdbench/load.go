@@ -17,15 +17,13 @@ import (
 var text = strings.Repeat("0123456789", 60)
 
 // loads lists the numbers of clients. Each system gets the same number of creates, so that memory is comparable.
-var loads = [...]struct{ clients, creates, reads int }{{1, 1500, 2500}, {64, 13_500, 16_000}, {256, 16_000, 24_000}}
+// The speed of a shared machine changes within seconds, so the systems take turns within each load.
+var loads = [...]struct{ clients, creates, reads, turns int }{{1, 1500, 2500, 10}, {64, 13_500, 16_000, 5}, {256, 16_000, 24_000, 4}}
 
 // batchSizes are the VMs in one request. batchedVMs are created with each size, by batchClients.
 var batchSizes = [...]int{10, 100}
 
 const batchedVMs, batchClients = 20_000, 16
-
-// turns divides the load of one client. The speed of a shared machine changes within seconds, so the systems alternate often.
-const turns = 10
 
 // A sample describes the requests of one load.
 type sample struct {
@@ -44,32 +42,19 @@ func (s sample) p99Ms() float64 {
 // A result has the figures of one system in one round.
 type result struct {
 	creates, reads [len(loads)]sample
-	memoryMiB      float64 // before the batches
+	memoryMiB      float64
 	// batched has VMs a second, or zeros.
 	batched [len(batchSizes)]float64
 }
 
-// measureRound runs all loads on new clusters. For one client, the clusters of all systems run together, and the others are idle.
+// measureRound runs all loads on new clusters, which exist together. The batches get clusters of their own.
 func measureRound(ctx context.Context, systems []system) ([]result, error) {
 	results := make([]result, len(systems))
-	fmt.Fprintln(os.Stderr, "  one client")
-	err := withClusters(ctx, systems, func(clusters []*cluster) error {
-		for turn := range 2 * turns { // the reads follow the creates
-			for i, c := range clusters {
-				s, calls, call := &results[i].creates[0], loads[0].creates, c.create
-				if turn >= turns {
-					s, calls, call = &results[i].reads[0], loads[0].reads, read
-				}
-				if err := c.runLoad(ctx, s, 1, calls/turns, call); err != nil {
-					return fmt.Errorf("%s: %w", systems[i].name, err)
-				}
-			}
+	err := withClusters(ctx, systems, func(clusters []*cluster) error { return runLoads(ctx, clusters, results) })
+	for i, s := range systems {
+		if s.hasBatches && err == nil {
+			err = withClusters(ctx, systems[i:i+1], func(c []*cluster) error { return c[0].runBatches(ctx, &results[i]) })
 		}
-		return nil
-	})
-	for i := 0; i < len(systems) && err == nil; i++ {
-		fmt.Fprintln(os.Stderr, " ", systems[i].name)
-		err = withClusters(ctx, systems[i:i+1], func(c []*cluster) error { return c[0].runLoads(ctx, &results[i]) })
 	}
 	return results, err
 }
@@ -101,79 +86,109 @@ func withClusters(ctx context.Context, systems []system, use func([]*cluster) er
 	return use(clusters)
 }
 
-func (c *cluster) newName() string                           { return fmt.Sprint("vm-", c.names.Add(1)) }
-func (c *cluster) create(ctx context.Context, to conn) error { return to.create(ctx, c.newName()) }
-func read(ctx context.Context, from conn) error              { return from.read(ctx, "vm-1") }
+// A call makes one request to a cluster.
+type call func(context.Context, *cluster, conn) error
 
-// runLoads runs the loads with many clients.
-func (c *cluster) runLoads(ctx context.Context, r *result) error {
-	for i := 1; i < len(loads); i++ {
-		if err := c.runLoad(ctx, &r.creates[i], loads[i].clients, loads[i].creates, c.create); err != nil {
+func (c *cluster) newName() string                          { return fmt.Sprint("vm-", c.names.Add(1)) }
+func create(ctx context.Context, c *cluster, to conn) error { return to.create(ctx, c.newName()) }
+func read(ctx context.Context, _ *cluster, from conn) error { return from.read(ctx, "vm-1") }
+
+// runLoads fills the result of each cluster. The creates come first, while the paused hosts are ready.
+func runLoads(ctx context.Context, clusters []*cluster, results []result) error {
+	for n := range 2 * len(loads) {
+		i, isRead := n%len(loads), n >= len(loads)
+		what, calls, do := "creates", loads[i].creates, create
+		if isRead {
+			what, calls, do = "reads", loads[i].reads, read
+		}
+		fmt.Fprintf(os.Stderr, "  %s, %d at a time\n", what, loads[i].clients)
+		samples, err := takeTurns(ctx, clusters, loads[i].clients, calls, loads[i].turns, do)
+		if err != nil {
 			return err
 		}
-	}
-	for i := 1; i < len(loads); i++ {
-		if err := c.runLoad(ctx, &r.reads[i], loads[i].clients, loads[i].reads, read); err != nil {
-			return err
+		for j, s := range samples {
+			if isRead {
+				results[j].reads[i] = s
+			} else {
+				results[j].creates[i] = s
+			}
 		}
 	}
-	_, resident, err := c.usage()
-	if r.memoryMiB = resident / (1 << 20); err != nil {
-		return err
-	}
-	for i, size := range batchSizes {
-		var s sample
-		err := c.runLoad(ctx, &s, batchClients, batchedVMs/size, func(ctx context.Context, to conn) error {
-			if to.createAll == nil {
-				return errNoBatches
-			}
-			list := make([]string, size)
-			for i := range list {
-				list[i] = c.newName()
-			}
-			return to.createAll(ctx, list)
-		})
-		if err == nil {
-			r.batched[i] = s.perSecond() * float64(size)
-		} else if !lacksBatches(err) {
+	for j, c := range clusters {
+		_, resident, err := c.usage()
+		if results[j].memoryMiB = resident / (1 << 20); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// runLoad makes a number of calls from concurrent clients, and adds them to s. Before that, each client opens its connection.
-func (c *cluster) runLoad(ctx context.Context, s *sample, clients, calls int, call func(context.Context, conn) error) error {
-	conns := make([]conn, clients)
-	for i := range conns {
-		var err error
-		if conns[i], err = c.dial(i); err != nil {
+func (c *cluster) runBatches(ctx context.Context, r *result) error {
+	for i, size := range batchSizes {
+		samples, err := takeTurns(ctx, []*cluster{c}, batchClients, batchedVMs/size, 1, func(ctx context.Context, c *cluster, to conn) error {
+			list := make([]string, size)
+			for i := range list {
+				list[i] = c.newName()
+			}
+			return to.createAll(ctx, list)
+		})
+		if err != nil {
 			return err
 		}
-		defer conns[i].close()
+		r.batched[i] = samples[0].perSecond() * float64(size)
 	}
-	for range 3 { // Blixard's clients learn who leads, try that server, and move there
-		if _, err := callAll(ctx, conns, clients, call); err != nil {
-			return err
+	return nil
+}
+
+// takeTurns makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
+// Before that, each client opens its connection.
+func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
+	conns, samples := make([][]conn, len(clusters)), make([]sample, len(clusters))
+	for j, c := range clusters {
+		for i := range clients {
+			to, err := c.dial(i)
+			if err != nil {
+				return nil, err
+			}
+			defer to.close()
+			conns[j] = append(conns[j], to)
+		}
+		for range 3 { // Blixard's clients learn who leads, try that server, and move there
+			if err := c.runTurn(ctx, new(sample), conns[j], clients, do); err != nil {
+				return nil, err
+			}
 		}
 	}
+	for range turns {
+		for j, c := range clusters {
+			if err := c.runTurn(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return samples, nil
+}
+
+// runTurn adds calls to s. Then it waits until the servers are idle, so that their remaining work does not slow the
+// next system down. That work counts as CPU time of s.
+func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls int, do call) error {
 	cpuBefore, _, err := c.usage()
 	if err != nil {
 		return err
 	}
 	start := time.Now()
-	took, err := callAll(ctx, conns, calls, call)
+	took, err := c.callAll(ctx, conns, calls, do)
 	if err != nil {
 		return err
 	}
-	s.elapsed += time.Since(start)
-	cpu, _, err := c.usage()
-	s.cpuSeconds, s.took = s.cpuSeconds+cpu-cpuBefore, append(s.took, took...)
+	s.elapsed, s.took = s.elapsed+time.Since(start), append(s.took, took...)
+	cpu, err := c.awaitIdle(ctx)
+	s.cpuSeconds += cpu - cpuBefore
 	return err
 }
 
 // callAll makes a number of calls, at least one with each client, and returns their durations.
-func callAll(ctx context.Context, conns []conn, calls int, call func(context.Context, conn) error) ([]time.Duration, error) {
+func (c *cluster) callAll(ctx context.Context, conns []conn, calls int, do call) ([]time.Duration, error) {
 	var begun atomic.Int64
 	begun.Store(int64(len(conns)))
 	took := make([]time.Duration, calls)
@@ -182,7 +197,7 @@ func callAll(ctx context.Context, conns []conn, calls int, call func(context.Con
 		group.Go(func() (err error) {
 			for n := int64(i + 1); n <= int64(calls) && err == nil; n = begun.Add(1) {
 				sent := time.Now()
-				err = call(ctx, conn)
+				err = do(ctx, c, conn)
 				took[n-1] = time.Since(sent)
 			}
 			return err

@@ -18,12 +18,10 @@ import (
 
 // A system is one column of the comparison.
 type system struct {
-	name  string
-	start func(context.Context, *cluster) error
+	name       string
+	start      func(context.Context, *cluster) error
+	hasBatches bool
 }
-
-// earlier begins the name of a system of -before, which follows the same load of the present program.
-const earlier = "Earlier"
 
 func main() {
 	program := flag.String("blixard", "blixard", "The `program` to measure.")
@@ -41,13 +39,17 @@ func main() {
 	case flag.NArg() > 0 || *rounds < 1:
 		err = errors.New("use only flags, and at least one round: -h lists them")
 	default:
-		systems := []system{{"etcd", startEtcd}}
 		for _, placed := range []bool{true, false} {
-			if systems = append(systems, blixard("Blixard", *program, placed)); *before != "" {
-				systems = append(systems, blixard(earlier, *before, placed))
+			present := blixard("Blixard", *program, placed)
+			present.hasBatches = true
+			systems := []system{present, {name: "etcd", start: startEtcd}}
+			if *before != "" {
+				systems = append(systems, blixard("the earlier program", *before, placed))
+			}
+			if systems = slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, *only) }); err == nil && len(systems) > 0 {
+				err = compare(ctx, systems, *rounds)
 			}
 		}
-		err = compare(ctx, slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, *only) }), *rounds)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "etcdbench:", err)
@@ -55,11 +57,11 @@ func main() {
 	}
 }
 
-// compare runs the systems in turns, and prints each with its ratios to etcd.
+// compare runs the systems in turns, and prints the figures of each, and the ratios of the first to the others.
 func compare(ctx context.Context, systems []system, rounds int) error {
 	results := make([][]result, len(systems))
 	for round := range rounds {
-		fmt.Fprintf(os.Stderr, "round %d of %d\n", round+1, rounds)
+		fmt.Fprintf(os.Stderr, "%s: round %d of %d\n", systems[0].name, round+1, rounds)
 		measured, err := measureRound(ctx, systems)
 		if err != nil {
 			return err
@@ -69,11 +71,8 @@ func compare(ctx context.Context, systems []system, rounds int) error {
 		}
 	}
 	for i, s := range systems {
-		if printFigures(s.name, results[i]); i > 0 && systems[0].name == "etcd" {
-			printRatios(s.name+", against etcd", results[i], results[0], true)
-		}
-		if i > 0 && strings.HasPrefix(s.name, earlier) && !strings.HasPrefix(systems[i-1].name, earlier) {
-			printRatios(systems[i-1].name+", against the earlier program", results[i-1], results[i], false)
+		if printFigures(s.name, results[i]); i > 0 {
+			printRatios(systems[0].name+", against "+s.name, results[0], results[i], s.name == "etcd")
 		}
 	}
 	return nil

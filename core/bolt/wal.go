@@ -46,7 +46,7 @@ func createWAL(path string) (wal, error) {
 	if err != nil {
 		return wal{}, err
 	}
-	w := wal{file: f, content: unusedSectors(0, walSize/sectorSize)}
+	w := wal{file: f, content: unusedSectors(walSize / sectorSize)}
 	for at := 0; at < walSize && err == nil; at += blockSize { // one large write would be cached as one folio, which each sync must scan
 		_, err = f.Write(w.content[at:][:blockSize])
 	}
@@ -72,10 +72,10 @@ func (w *wal) writeBlocks(start, end int) error {
 }
 
 // unusedSectors returns sectors that follow no checkpoint. They have checksums, so that a sector of zeros means damage.
-func unusedSectors(first, count int) []byte {
+func unusedSectors(count int) []byte {
 	b := bytes.Repeat([]byte{0xfe}, count*sectorSize) // the id of a checkpoint is odd
 	for i := range count {
-		binary.BigEndian.PutUint32(b[i*sectorSize:], sectorChecksum(first+i, b[i*sectorSize:][:sectorSize]))
+		binary.BigEndian.PutUint32(b[i*sectorSize:], sectorChecksum(i, b[i*sectorSize:][:sectorSize]))
 	}
 	return b
 }

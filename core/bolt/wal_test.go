@@ -104,7 +104,7 @@ func TestDamagedWALIsRejected(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
 		"a bit of the last frame":  func(b []byte) []byte { b[last+100] ^= 1; return b },
 		"a bit of its header":      func(b []byte) []byte { b[last+5] ^= 1; return b },
-		"a lost earlier write":     func(b []byte) []byte { copy(b, unusedSectors(0, 1)); return b },
+		"a lost earlier write":     func(b []byte) []byte { copy(b, unusedSectors(1)); return b },
 		"zeros in the last frame":  func(b []byte) []byte { clear(b[last:]); return b },
 		"only zeros":               func(b []byte) []byte { clear(b); return b },
 		"a sector in another spot": func(b []byte) []byte { copy(b[last:][:sectorSize], b[last+sectorSize:]); return b },
@@ -132,6 +132,13 @@ func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.file.Close()
+	isDirect := func() bool { flags, _ := unix.FcntlInt(w.file.Fd(), unix.F_GETFL, 0); return flags&unix.O_DIRECT != 0 }
+	if !isDirect() {
+		t.Skip("the filesystem has no O_DIRECT")
+	}
+	if err := w.writeBlocks(0, 1); err != nil || !isDirect() {
+		t.Fatalf("an aligned write has ended O_DIRECT, or failed: %v", err)
+	}
 	w.checkpoint, w.content = 1, append([]byte{0}, w.content...)[1:] // the memory is not aligned
 	if appended, err := w.tryAppend([]core.Op{{Table: core.Meta, Key: []byte("vote"), Value: []byte{1}}}); !appended || err != nil {
 		t.Fatalf("tryAppend returned %t, %v", appended, err)
@@ -139,6 +146,9 @@ func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
 	content, _ := os.ReadFile(path)
 	if ops, err := readFrames(content, 1); len(ops) != 1 || err != nil {
 		t.Fatalf("the log has %v, %v", ops, err)
+	}
+	if isDirect() {
+		t.Skip("the filesystem accepts memory without alignment")
 	}
 }
 

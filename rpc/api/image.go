@@ -192,9 +192,9 @@ func (s *Images) sendImage(ctx context.Context, req *blixardv1.DownloadImageRequ
 		return err
 	}
 	if _, local := s.artifacts.Has(a.Digest); !local {
-		if err := s.hosts.Retrieve(ctx, view, a); err != nil {
+		if err := s.hosts.Retrieve(ctx, view, a, a.Nodes...); err != nil {
 			return apierr.FailedPrecondition(fmt.Sprintf("no node that responds has the image sha256:%s: %v", a.Digest, err),
-				"start a node that has the image, or store it again with 'blixard image push FILE' or 'blixard image pull IMAGE'")
+				"after a restore, try again later; otherwise start a node that has the image, or store it again with 'blixard image push' or 'image pull'")
 		}
 	}
 	return hostapi.SendArtifact(ctx, s.artifacts, a.Digest, req.Offset, send)

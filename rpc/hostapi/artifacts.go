@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"slices"
 
@@ -109,49 +108,15 @@ func (c *Client) fetchFrom(ctx context.Context, digest string, addresses []strin
 	return nil, errors.Join(errs...)
 }
 
-// maxHostsAsked limits the hosts that one call of Retrieve asks.
-const maxHostsAsked = 16
-
-// Retrieve copies an artifact to the store of this server. After a restore on a new machine, no recorded holder has the
-// file. Retrieve then asks some hosts at random, first those whose VMs need it.
-func (c *Client) Retrieve(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord) error {
+// Retrieve copies an artifact to the store of this server, from the first of the holders that responds.
+func (c *Client) Retrieve(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, holders ...uint64) error {
 	self := c.store.Identity().ID
-	store := func(ids []uint64) error {
-		body, err := c.fetchFrom(ctx, a.Digest, backend.Addresses(view, slices.DeleteFunc(ids, func(id uint64) bool { return id == self })))
-		if err != nil {
-			return err
-		}
-		defer body.Close()
-		return c.local.Artifacts.Put(ctx, body, a.Digest, a.Size)
+	body, err := c.fetchFrom(ctx, a.Digest, backend.Addresses(view, slices.DeleteFunc(slices.Clone(holders), func(id uint64) bool { return id == self })))
+	if err != nil {
+		return err
 	}
-	err := store(slices.Clone(a.Nodes))
-	if err == nil {
-		return nil
-	}
-	users := map[uint64]bool{}
-	for name := range view.Usage().OfArtifact(a.Digest) {
-		users[view.VM(name).GetPlacement().GetNodeId()] = true
-	}
-	var likely, others []uint64
-	for n := range view.Nodes {
-		switch {
-		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect && !view.Earlier(n):
-		case n.Id == self || slices.Contains(a.Nodes, n.Id):
-		case users[n.Id]:
-			likely = append(likely, n.Id)
-		default:
-			others = append(others, n.Id)
-		}
-	}
-	for _, ids := range [][]uint64{likely, others} {
-		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-		for _, id := range ids[:min(len(ids), maxHostsAsked/2)] {
-			if store([]uint64{id}) == nil { // the store rejects wrong content
-				return nil
-			}
-		}
-	}
-	return err
+	defer body.Close()
+	return c.local.Artifacts.Put(ctx, body, a.Digest, a.Size)
 }
 
 func (s service) WriteArtifact(ctx context.Context, stream *connect.ClientStream[hostv1.WriteArtifactRequest]) (*hostv1.WriteArtifactResponse, error) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -118,7 +119,7 @@ func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self
 
 func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64, has bool) error {
 	if !has {
-		if err := r.Client.Retrieve(ctx, view, a); err != nil {
+		if err := r.Client.Retrieve(ctx, view, a, a.Nodes...); err != nil && !r.searchHosts(ctx, view, a, self) {
 			return err
 		}
 	}
@@ -129,6 +130,38 @@ func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State,
 	defer cancel()
 	_, err := r.Client.store.Announce(ctx, &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: self})
 	return err
+}
+
+// maxHostsAsked limits the hosts that one search asks.
+const maxHostsAsked = 16
+
+// searchHosts asks some hosts at random for an artifact, first those whose VMs need it, and reports whether it has stored
+// the file. After a restore on a new machine, no recorded holder has it.
+func (r *Replicator) searchHosts(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64) bool {
+	users := map[uint64]bool{}
+	for name := range view.Usage().OfArtifact(a.Digest) {
+		users[view.VM(name).GetPlacement().GetNodeId()] = true
+	}
+	var likely, others []uint64
+	for n := range view.Nodes {
+		switch {
+		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect && !view.Earlier(n):
+		case n.Id == self || slices.Contains(a.Nodes, n.Id):
+		case users[n.Id]:
+			likely = append(likely, n.Id)
+		default:
+			others = append(others, n.Id)
+		}
+	}
+	for _, ids := range [][]uint64{likely, others} {
+		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+		for _, id := range ids[:min(len(ids), maxHostsAsked/2)] {
+			if r.Client.Retrieve(ctx, view, a, id) == nil { // the store rejects wrong content
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // deleteOrphans deletes artifacts that have had no record in the cluster for the grace period.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -249,8 +250,12 @@ func (s diskService) awaitCreated(ctx context.Context, v *logv1.ClusterVolume) (
 }
 
 func (s diskService) ListLeftDisks(ctx context.Context, _ *blixardv1.ListLeftDisksRequest) (*blixardv1.ListLeftDisksResponse, error) {
-	list, _, unreachable, err := s.listLeftDisks(ctx, "")
-	return &blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: unreachable}, err
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	list, unreachable := s.listLeftDisks(ctx, view, view.Nodes)
+	return &blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: unreachable}, nil
 }
 
 func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLeftDiskRequest) (*blixardv1.LeftDisk, error) {
@@ -279,21 +284,10 @@ func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) e
 // listTimeout limits the wait for hosts that don't respond.
 const listTimeout = 10 * time.Second
 
-// listLeftDisks asks one node, or with "" every host, for its left-behind disks, and returns the hosts that did not answer.
-func (s diskService) listLeftDisks(ctx context.Context, node string) (list []*logv1.LeftDisk, hosts map[string]*logv1.Node, unreachable []string, err error) {
-	view, err := s.store.State(ctx, true)
-	if err != nil {
-		return nil, nil, nil, err
-	}
-	nodes := view.Nodes
-	if n := view.NodeByName(node); n != nil {
-		nodes = slices.Values([]*logv1.Node{n})
-	} else if node != "" {
-		return nil, nil, nil, backend.NotFound(text.NodeNotFound, node)
-	}
+// listLeftDisks asks the hosts among nodes for their left-behind disks, and returns the hosts that did not answer.
+func (s diskService) listLeftDisks(ctx context.Context, view *cluster.State, nodes iter.Seq[*logv1.Node]) (list []*logv1.LeftDisk, unreachable []string) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	hosts = map[string]*logv1.Node{}
 	var mu sync.Mutex
 	var wait sync.WaitGroup
 	newest := map[string]uint64{} // by address
@@ -304,7 +298,6 @@ func (s diskService) listLeftDisks(ctx context.Context, node string) (list []*lo
 		if n.Host == nil || (n.Lost || !records.Responds(n)) && newest[n.Address] != n.Id { // the successor at the address would answer
 			return true
 		}
-		hosts[n.Name] = n
 		wait.Go(func() {
 			disks, err := s.hosts.ListLeftDisks(ctx, n)
 			mu.Lock()
@@ -323,28 +316,31 @@ func (s diskService) listLeftDisks(ctx context.Context, node string) (list []*lo
 	wait.Wait()
 	slices.SortFunc(list, func(a, b *logv1.LeftDisk) int { return strings.Compare(a.Node+"\x00"+a.Id, b.Node+"\x00"+b.Id) })
 	slices.Sort(unreachable)
-	return list, hosts, unreachable, nil
+	return list, unreachable
 }
 
-// findLeftDisk returns the left-behind disk with an id, and its host.
+// findLeftDisk returns a left-behind disk and its host. The copies of one volume have the same id, so the host is required.
 func (s diskService) findLeftDisk(ctx context.Context, id, node string) (*logv1.LeftDisk, *logv1.Node, error) {
-	list, hosts, unreachable, err := s.listLeftDisks(ctx, node)
+	const next = "'blixard disk list --left' shows each disk as HOST/ID"
+	if node == "" {
+		return nil, nil, apierr.Invalid("node", "the host of the disk is missing", next)
+	}
+	view, err := s.store.State(ctx, true)
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, d := range list {
-		if d.Id == id {
-			return d, hosts[d.Node], nil
-		}
+	host := view.NodeByName(node)
+	if host == nil {
+		return nil, nil, backend.NotFound(text.NodeNotFound, node)
 	}
-	message := fmt.Sprintf("no host has a left-behind disk with the id %q", id)
-	if node != "" {
-		message = fmt.Sprintf("%s has no left-behind disk with the id %q", node, id)
-	}
+	list, unreachable := s.listLeftDisks(ctx, view, slices.Values([]*logv1.Node{host}))
 	if len(unreachable) > 0 {
-		message += "; " + strings.Join(unreachable, " and ") + " did not respond"
+		return nil, nil, apierr.FailedPrecondition(node+" did not respond", "'blixard node list' shows its state")
 	}
-	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", message, "'blixard disk list --left' shows the ids")
+	if i := slices.IndexFunc(list, func(d *logv1.LeftDisk) bool { return d.Id == id }); i >= 0 {
+		return list[i], host, nil
+	}
+	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", fmt.Sprintf("%s has no left-behind disk with the id %q", node, id), next)
 }
 
 func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLeftDiskRequest) (*blixardv1.Volume, error) {

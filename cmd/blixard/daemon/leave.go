@@ -110,7 +110,7 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 		secrets = append(secrets, s.Name)
 	}
 	for _, disk := range left {
-		disks = append(disks, disk.Id)
+		disks = append(disks, view.Node(d.Status().Identity.ID).GetName()+"/"+disk.Id)
 	}
 	var found []string
 	command := ""

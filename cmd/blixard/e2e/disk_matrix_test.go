@@ -711,8 +711,8 @@ func (m *matrix) attachLeft() {
 	if bytes, ok := metricValue(m.Named(node).scrapeMetrics(), "blixard_host_left_disk_bytes"); !ok || bytes == 0 {
 		m.recordFault("the metric for left-behind disks is %v", bytes)
 	}
-	m.Must("disk", "attach", "9-9", "found")
-	m.Must("-y", "disk", "delete", "9-8", "--host", node)
+	m.Must("disk", "attach", node+"/9-9", "found")
+	m.Must("-y", "disk", "delete", node+"/9-8")
 	if out := m.Must("disk", "list", "--left", "-o", "name"); strings.Contains(out, "9-") {
 		m.recordFault("left after both have gone: %s", out)
 	}

@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -52,4 +54,22 @@ func TestRestoreWarnsWithoutTheKeyOfTheSecrets(t *testing.T) {
 	n1.PowerOff()
 	n1.CopyTo(n3, "last.backup")
 	n3.Fails(0, []string{"lacks the secrets.key", "secrets: 1"}, "cluster", "restore", "-y", "last.backup")
+}
+
+func TestLeftCopiesAreNamedByHost(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2)
+	for _, name := range []string{"n1", "n2"} {
+		dir := filepath.Join(c.Named(name).DataDir, "host", "volumes", "9-9")
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		putFile(t, filepath.Join(dir, "disk"), name)
+		putFile(t, filepath.Join(dir, "volume.json"), `{"version":1,"uid":"9-9","name":"old","format":1}`)
+	}
+	c.Fails(failure.ExitUsage, []string{"HOST/ID"}, "-y", "disk", "delete", "9-9")
+	c.Must("-y", "disk", "delete", "n2/9-9")
+	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "n1/9-9\n" {
+		t.Errorf("left behind: %q", left)
+	}
 }

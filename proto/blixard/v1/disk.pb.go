@@ -964,7 +964,7 @@ type AttachLeftDiskRequest struct {
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The name of the new volume.
 	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	// LeftDisk.node. Empty: each host is asked for the disk.
+	// LeftDisk.node. Required, because the copies of one volume have the same id.
 	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1032,7 +1032,7 @@ type DeleteLeftDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// LeftDisk.id
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// LeftDisk.node. Empty: each host is asked for the disk.
+	// LeftDisk.node. Required, because the copies of one volume have the same id.
 	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

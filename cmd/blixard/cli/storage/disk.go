@@ -72,10 +72,11 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 }
 
 func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
-	t := output.Table{Head: []string{"ID", "HOST", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	t := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, d := range list {
-		t.AddRow(d.GetId(),
-			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()),
+		name := d.GetNode() + "/" + d.GetId()
+		t.AddRow(name,
+			name, cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()),
 			d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
 		)
@@ -83,15 +84,23 @@ func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
 	return t
 }
 
+// splitLeftDisk divides HOST/ID. The server refuses a name without a host.
+func splitLeftDisk(name string) (node, id string) {
+	if node, id, ok := strings.Cut(name, "/"); ok {
+		return node, id
+	}
+	return "", name
+}
+
 type diskAttachCmd struct {
-	ID     string `arg:"" name:"id" help:"The disk, as 'disk list --left' shows it."`
+	Name   string `arg:"" help:"The disk as HOST/ID, which 'disk list --left' shows."`
 	Volume string `arg:"" help:"Name of the new volume."`
-	Host   string `placeholder:"NODE" help:"Host that has the disk (default: ask each host)." predictor:"node"`
 }
 
 func (c *diskAttachCmd) Run(s *session.Session) error {
+	node, disk := splitLeftDisk(c.Name)
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume, Node: c.Host})
+		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node})
 		if err != nil {
 			return err
 		}
@@ -100,17 +109,17 @@ func (c *diskAttachCmd) Run(s *session.Session) error {
 }
 
 type diskDeleteCmd struct {
-	IDs  []string `arg:"" name:"id" help:"The disks, as 'disk list --left' shows them."`
-	Host string   `placeholder:"NODE" help:"Host that has the disks (default: ask each host)." predictor:"node"`
+	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --left' shows."`
 }
 
 func (c *diskDeleteCmd) Run(s *session.Session) error {
-	if err := s.Confirm(fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.IDs), "disk"))); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.Names), "disk"))); err != nil {
 		return err
 	}
 	var deleted []output.Result
-	err := s.ChangeEach(c.IDs, func(id string) error {
-		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id, Node: c.Host})
+	err := s.ChangeEach(c.Names, func(name string) error {
+		node, id := splitLeftDisk(name)
+		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id, Node: node})
 		if err == nil {
 			deleted = append(deleted, output.Result{Message: r, Table: leftoverTable(r)})
 		}

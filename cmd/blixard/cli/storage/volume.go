@@ -252,8 +252,8 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	}
 	tab := volumeTable(stopped, all.GetVolumes()...)
 	for _, v := range all.GetUnknownVolumes() {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
-			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetId()))
+		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s/%s NAME' adds it to the cluster",
+			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetNode(), v.GetId()))
 	}
 	return s.Print(all, tab)
 }

@@ -914,7 +914,7 @@ class AttachLeftDiskRequest(TypedDict, total=False):
     id: str
     # The name of the new volume.
     volume: str
-    # LeftDisk.node. Empty: each host is asked for the disk.
+    # LeftDisk.node. Required, because the copies of one volume have the same id.
     node: str
 
 
@@ -998,7 +998,7 @@ class VolumeCopy(TypedDict, total=False):
 class DeleteLeftDiskRequest(TypedDict, total=False):
     # LeftDisk.id
     id: str
-    # LeftDisk.node. Empty: each host is asked for the disk.
+    # LeftDisk.node. Required, because the copies of one volume have the same id.
     node: str
 
 

@@ -59,7 +59,7 @@ const (
 	// TakeOver resumes a loaded guest, after the cluster has given this instance the right to run. The
 	// end of the incoming state is recorded first. After a crash in between, the next daemon finds a
 	// Paused guest and resumes it. A repeated TakeOver succeeds. TakeOver fails if the guest is not
-	// Loaded.
+	// Loaded. If the instance is Down, only its files are taken over.
 	TakeOver
 	// Send migrates a running guest to the peer in the assignment's MigrationOrder. Done is sent once
 	// the transfer is in progress, and Report.Outgoing then shows progress and failure. Other actions
@@ -222,8 +222,8 @@ type Report struct {
 	Incoming Incoming
 	// Outgoing is the Send that is under way, or the newest that failed.
 	Outgoing Outgoing
-	// Disks lists the VMDisk.uid of each disk in the VM's directory. A disk from a live migration is
-	// listed once it is complete and durable.
+	// Disks lists the VMDisk.uid of each disk in the VM's directory. Arriving disks are not listed,
+	// so their source keeps its own: a restored cluster could not tell whether they are complete.
 	Disks []string
 	// Arriving is set if the files came from a live migration and no guest code has run here. The files
 	// may be incomplete. The instance may be Alive or Down.

@@ -8,9 +8,10 @@ import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 //	Build     the target copies the files, and records that they are complete (Report.Arriving)
 //	TakeOver  after the switch, the target records that the files are the VM's disks
 
-// hasCopiedDisks reports whether the files of an offline move are complete here, and not taken over yet.
+// hasCopiedDisks reports whether the files of a move are here without a process, and not taken over yet. Those of an
+// offline move are complete, and those of a live move are complete after its switch.
 func (u *Unit) hasCopiedDisks() bool {
-	return u.Seen.Liveness == Down && u.Seen.Arriving && u.Seen.Instance.Attempt == 0 && u.isCurrent()
+	return u.Seen.Liveness == Down && u.Seen.Arriving && u.isCurrent()
 }
 
 // planHandOverDisks hands over the files of a VM that has stopped for its move.

@@ -72,9 +72,19 @@ func TestOfflineTargetTakesOverDisksBeforeStart(t *testing.T) {
 	r.wantOrders(Start)
 }
 
+// Otherwise the source would keep its disks until the next start.
+func TestStoppedTargetTakesOverDisksOfLiveMove(t *testing.T) {
+	r := newRig(t)
+	r.Want.Run = false
+	r.report = Report{Instance: instanceOf(1), Liveness: Down, Arriving: true}
+	r.wantOrders(TakeOver)
+	r.finishOrder(TakeOver, "")
+	r.report.Arriving = false
+	r.wantNoMoreOrders()
+}
+
 func TestOtherArrivingFilesAreNotCopiedDisks(t *testing.T) {
 	runCases(t, changes{
-		"live migration":    func(r *rig) { r.report.Instance.Attempt++ },
 		"other incarnation": func(r *rig) { r.report.Instance.Index-- },
 		"removed":           func(r *rig) { r.report.Liveness = Absent },
 	}, func(t *testing.T, change func(*rig)) {

@@ -101,7 +101,7 @@ func (m *Machine) disposeDisks(dir *Dir, d *logv1.Disposal) {
 
 // describeDisks adds the uids of a directory's disks to a report.
 func (d *Dir) describeDisks(r *vmm.Report) {
-	if r.Arriving = d.Incoming; d.Incoming && d.incomingState != vmm.Loaded {
+	if r.Arriving = d.Incoming; d.Incoming {
 		return
 	}
 	for _, disk := range SortedValues(d.Disks) {

@@ -346,7 +346,7 @@ func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
 // takeOverVM records the takeover of a loaded guest, and then resumes it.
 func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if dir != nil && dir.start.Instance == a.Instance && a.Instance.Attempt == 0 { // only its disks have arrived
+	if dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess() { // only its disks are here
 		dir.Incoming = false
 		m.NotifyChange(dir)
 		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())

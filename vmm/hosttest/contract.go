@@ -287,6 +287,9 @@ func (c *Contract) checkReport(r vmm.Report) {
 	if r.NeverRun && h.lastReady.UID != "" && placedAs(h.lastReady, r.Instance.Generation, r.Instance.Index) {
 		c.addViolation("%s has never run, and %s was ready", r.Instance, h.lastReady)
 	}
+	if r.Arriving && len(r.Disks) > 0 {
+		c.addViolation("%s lists disks that it has not taken over", r.Instance)
+	}
 	if h.mustBeAbsent {
 		c.addViolation("%s was removed, nothing was ordered since, and it is %v", r.Instance, r.Liveness)
 	}

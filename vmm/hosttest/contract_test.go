@@ -53,6 +53,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"was handed over by migration 9, and now by 0":      {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, HandedOver: 9}), lives},
 		"is ready, and coming () or handed over (9)":        {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, HandedOver: 9})},
 		"was started, and waits for its guest":              {inventory, start, done(1), comes(vmm.Opening)},
+		"lists disks that it has not taken over":            {inventory, receive, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Down, Arriving: true, Disks: []string{"d"}})},
 		"without an order to take over":                     {inventory, receive, done(1), comes(vmm.Loaded), lives},
 		`was "Listening", and is "Opening"`:                 {inventory, receive, done(1), comes(vmm.Listening), comes(vmm.Opening)},
 		"was started with generation 0, spec 0, and now 0,": {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, SpecGeneration: 2})},

@@ -23,6 +23,7 @@
 //   - Only a down instance has an exit. The exit never changes, but a daemon restart may lose it.
 //   - The spec generation of an alive instance never changes.
 //   - An incoming guest passes through Opening, Listening and Loaded, and runs only after TakeOver.
+//   - Arriving files list no disks.
 //   - A handed-over instance stays handed over, and is not ready.
 //   - A removed VM is absent until the next build or start.
 //   - A Start succeeds only after each of its volumes was reported as present and complete.

@@ -223,9 +223,9 @@ func (r *record) markCreatedDisks(state string) {
 	}
 }
 
-// presentDisks returns the uids of the VM's disks that are complete and exist.
+// presentDisks returns the uids of the VM's disks that exist and are taken over.
 func (v *vm) presentDisks() (uids []string) {
-	if v.rec.Incoming && v.incoming != vmm.Loaded {
+	if v.rec.Incoming {
 		return nil
 	}
 	for _, d := range v.rec.Own {

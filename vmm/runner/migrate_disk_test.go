@@ -53,6 +53,20 @@ func (b guestBench) dataDisk() string {
 	return storage.DiskPath(b.h.paths.stateOf(migratingUID), "data")
 }
 
+func TestDisksOfDeadTargetAreTakenOver(t *testing.T) {
+	t.Parallel()
+	r := newMigrationFixture(t, countsOnDisk, withDisk)
+	target := r.startTarget()
+	r.startSend()
+	if p := r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded }); len(p.Disks) > 0 {
+		t.Errorf("the source would delete its disks before the takeover: %+v", p)
+	}
+	r.to.must(vmm.Kill, target, nil)
+	r.to.reopenHost()
+	r.to.must(vmm.TakeOver, target, nil)
+	r.to.awaitReport("taken over", target, func(p vmm.Report) bool { return p.Liveness == vmm.Down && !p.Arriving && len(p.Disks) == 1 })
+}
+
 // Failed migrations do not disturb a writing guest. After a successful one, the target has every
 // acknowledged write.
 func TestMigrationKeepsDiskWrites(t *testing.T) {

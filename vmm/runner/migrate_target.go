@@ -91,7 +91,7 @@ func (v *vm) onIncomingState(s driver.State) {
 // volumes and record.
 func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment) error {
 	v.checkExit()
-	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
+	if v.rec != nil && v.rec.Instance == i && !v.alive { // only its disks are here
 		r := *v.rec
 		r.Incoming = false
 		return v.replaceRecord(r)

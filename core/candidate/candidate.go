@@ -95,6 +95,15 @@ func Port(p *logv1.HostPort) schedule.Port {
 	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == logv1.Protocol_PROTOCOL_UDP}
 }
 
+// ForPlacement returns need with the resources and ports that p reserves. They may still include those of another spec.
+func ForPlacement(need schedule.Need, p *logv1.Placement) schedule.Need {
+	need.MilliCPU, need.MemoryMiB, need.DiskMiB, need.Ports = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib, nil
+	for _, port := range p.Ports {
+		need.Ports = append(need.Ports, Port(port))
+	}
+	return need
+}
+
 // WhyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
 // migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
 func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {

@@ -194,8 +194,8 @@ func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
 // and the same hypervisor with migration support.
 func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
-	n, p := s.specNeed(vm.Spec), vm.Placement
-	n.MilliCPU, n.MemoryMiB, n.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib+s.volumesSize(vm)
+	n := candidate.ForPlacement(s.specNeed(vm.Spec), vm.Placement)
+	n.DiskMiB += s.volumesSize(vm)
 	if k := hypervisor.Get(records.HypervisorOf(vm)); k != nil {
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
 	}

@@ -25,12 +25,7 @@ func StoppedForMigration(vm *logv1.VM) bool {
 
 // migrateWithDisks begins an offline move that copies the disks. A nil target means any host.
 func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
-	r, need, p := tx.newRoom(vm.Placement.NodeId), tx.vmNeed(vm), vm.Placement
-	need.MilliCPU, need.MemoryMiB, need.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib
-	need.Ports = nil
-	for _, port := range p.Ports { // the placement may still have those of an earlier spec
-		need.Ports = append(need.Ports, candidate.Port(port))
-	}
+	r, need := tx.newRoom(vm.Placement.NodeId), candidate.ForPlacement(tx.vmNeed(vm), vm.Placement)
 	target := r.claimTarget(vm, need, to, nil)
 	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, need, false)

@@ -911,6 +911,16 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 	}
 }
 
+func TestLiveMoveNeedsPortsOfUndoneUpdate(t *testing.T) {
+	s := webScene(t, forwardingSpec(8080))
+	s.accept(updateCmd("web", forwardingSpec(8081)))
+	s.accept(updateCmd("web", forwardingSpec(8080)))
+	s.observe("web", fields{"SpecGeneration": 1})
+	s.addVM("db", forwardingSpec(8081))
+	advice := text.FreeResources.With("web") + "; " + text.MoveOffline.With("web")
+	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee"}, codePrecondition, text.HostUnfitForMove, "bee", "web", text.HostPortTaken.With("8081/tcp", "db"), advice)
+}
+
 func TestOfflineMoveEndsOnBestRemainingHost(t *testing.T) {
 	base := newScene(t, "ant", "bee", "cat")
 	base.runVM("web", forwardingSpec(8080))

@@ -347,6 +347,7 @@ func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
 func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	if dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess() { // only its disks are here
+		m.markMountsArrived(dir.mounts, a.Instance.Index)
 		dir.Incoming = false
 		m.NotifyChange(dir)
 		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
@@ -382,11 +383,7 @@ func (g *Guest) recordTakeover() {
 	w := g.Machine.w
 	g.Incoming, g.Ready, g.Paused, g.pausedAt, g.Dir.Incoming = 0, true, true, w.Now, false
 	g.ReadyAt = g.Machine.BootTime()
-	for _, v := range g.WritableVolumes() {
-		if v.Copy == g.Instance.Index {
-			g.Machine.markArrived(v)
-		}
-	}
+	g.Machine.markMountsArrived(g.Mounts, g.Instance.Index)
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s is taken over", g.Instance))
 	Emit(w, GuestStarted{g})

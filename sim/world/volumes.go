@@ -69,6 +69,15 @@ func (m *Machine) followCopies() {
 // SyncData makes the volume's content durable.
 func (v *Volume) SyncData() { v.durable = v.Data }
 
+// markMountsArrived marks the copies that a migration has brought for a VM as complete.
+func (m *Machine) markMountsArrived(mounts []*logv1.VolumeConfig, migration uint64) {
+	for _, c := range mounts {
+		if v := m.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasSessions && v.Copy == migration {
+			m.markArrived(v)
+		}
+	}
+}
+
 // markArrived marks the copy of a volume as complete.
 func (m *Machine) markArrived(v *Volume) {
 	if v != nil && v.Arriving {

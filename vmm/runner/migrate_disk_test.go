@@ -55,7 +55,7 @@ func (b guestBench) dataDisk() string {
 
 func TestDisksOfDeadTargetAreTakenOver(t *testing.T) {
 	t.Parallel()
-	r := newMigrationFixture(t, countsOnDisk, withDisk)
+	r := newMigrationFixture(t, countsOnDisk, withDisk, func(a *logv1.Assignment) { a.Disks = []*logv1.DiskOrder{{Name: "data", Uid: "1-7/data"}} })
 	target := r.startTarget()
 	r.startSend()
 	if p := r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded }); len(p.Disks) > 0 {

@@ -92,6 +92,9 @@ func (v *vm) onIncomingState(s driver.State) {
 func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment) error {
 	v.checkExit()
 	if v.rec != nil && v.rec.Instance == i && !v.alive { // only its disks are here
+		if err := v.h.volumes.MarkArrived(v.rec.Volumes, i.Index); err != nil {
+			return err
+		}
 		r := *v.rec
 		r.Incoming = false
 		return v.replaceRecord(r)

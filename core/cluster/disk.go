@@ -87,7 +87,8 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 		return // a placed VM that moves leaves its disks behind or takes them along
 	}
 	for _, d := range vm.Disks {
-		if !owndisk.TiedToHost(d) || !owndisk.WaitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
+		if !owndisk.TiedToHost(d) || owndisk.StaysMissing(vm, d) ||
+			!owndisk.WaitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}
@@ -119,6 +120,9 @@ func (tx *tx) bindDisks(vm *logv1.VM) {
 	unreported := owndisk.ContinuedIncarnation(vm, p.NodeId) == nil && (!owndisk.WaitsForHost(vm) || vm.HostLoss != nil)
 	vm.Searching = false
 	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		if owndisk.StaysMissing(vm, d) {
+			return d
+		}
 		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !owndisk.TiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
@@ -276,7 +280,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
-			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.HasContent(d) && d.NodeId == node})
+			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.IsExpectedOn(vm, d, node)})
 			if !owndisk.HasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver
 			}

@@ -658,6 +658,26 @@ func TestUnusedDiskStaysOnFirstHost(t *testing.T) {
 	}
 }
 
+func TestUnusedDiskIsMissingAfterRollback(t *testing.T) {
+	base := webScene(t, systemSpec("db.img", "old.img"))
+	base.accept(updateCmd("web", systemSpec("db.img")))
+	used := fields{"Disks": diskUIDs(base.VM("web"))[:1]}
+	base.observe("web", used)
+	moved, lost := base.fork(), base.fork()
+	moved.accept(&logv1.MigrateVMOp{Name: "web"})
+	moved.advanceTo(sending)
+	moved.observe("web", used, moved.atStep(handed))
+	moved.advanceTo(done)
+	lost.loseHost("ant")
+	lost.fence("ant-lost", epochOff)
+	wantAccepted(t, lost.requestStart("web", "db.img"))
+	for _, s := range []scene{moved, lost} {
+		s.wantHost("web", "bee")
+		s.accept(updateCmd("web", systemSpec("db.img", "old.img")))
+		wantFields(t, s.assigned("bee", "web"), fields{"Disks.1.Uid": base.VM("web").Disks[1].Uid, "Disks.1.Made": true})
+	}
+}
+
 func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data", "logs"))
 	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))[1:]})

@@ -122,6 +122,16 @@ func Missing(vm *logv1.VM) (list []*logv1.VMDisk) {
 	return list
 }
 
+// StaysMissing reports whether a VM that waits for its disks can do without a missing one, because only an earlier spec has it.
+func StaysMissing(vm *logv1.VM, d *logv1.VMDisk) bool {
+	return d.Missing != "" && !vm.Searching && WaitsForHost(vm) && !slices.Contains(vmspec.OwnDisks(vm.Spec), d.Name)
+}
+
+// IsExpectedOn reports whether a host must not create a disk: it has the file, or it runs the VM and must report the disk as missing.
+func IsExpectedOn(vm *logv1.VM, d *logv1.VMDisk, node uint64) bool {
+	return HasContent(d) && (d.NodeId == node || d.Missing != "" && vm.Placement.GetNodeId() == node)
+}
+
 // Advice returns the remedy for a VM with missing disks.
 func Advice(vm *logv1.VM, missing []*logv1.VMDisk) string {
 	var names []string

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/reserve"
-	"github.com/blixard/blixard/core/text"
-
 	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -101,6 +101,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 		}
 		if !e.Volume.Replication.Searching {
 			e.trackAbsence()
+			e.adoptSize()
 		}
 		if e.Volume.Replication.Restoring != g.IsRestoring {
 			e.Volume.Replication.Restoring = g.IsRestoring
@@ -134,6 +135,13 @@ func neededHosts(edits []*Edit, successors []uint64) []uint64 {
 		return common
 	}
 	return nil
+}
+
+// adoptSize follows a writer whose file grew after the backup of a restored cluster, which gave it copies before it knew that.
+func (e *Edit) adoptSize() {
+	if mib := min(e.Volume.Status.GetSizeMib(), vmspec.MaxReplicatedMiB); mib > e.Volume.Spec.SizeMib && e.site.Generation > 1 {
+		e.Grow(mib)
+	}
 }
 
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.

@@ -55,6 +55,24 @@ func TestGroupAvoidsHostWithLeftBehindFile(t *testing.T) {
 	}
 }
 
+// Seed 1314121: the record kept the size of the backup.
+func TestRestoredVolumeAdoptsTheSizeOfItsWriter(t *testing.T) {
+	node := func(id uint64) *logv1.Node {
+		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+	}
+	for generation, want := range map[uint64]uint64{1: 10, 2: 40} {
+		v := &logv1.ClusterVolume{
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 10, Copies: 2}, Replication: &logv1.Replication{},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: 40},
+			Copies: []*logv1.VolumeCopy{{NodeId: 2, SizeMib: 10, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
+		}
+		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
+		if v = (Site{Generation: generation, Node: node, Labels: noLabels}).Plan(g)[0].Volume; v.Spec.SizeMib != want || v.Copies[0].SizeMib != want {
+			t.Errorf("in generation %d, want %d MiB: %v", generation, want, v)
+		}
+	}
+}
+
 // planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have current mirrors.
 // The host with the id drained is being drained.
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {

@@ -84,7 +84,7 @@ func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
 	hasLease, rows := m.Floating.LeaseDeadline > m.BootTime(), m.Floating.Rows
 	for _, h := range ck.held[m] {
 		isAssigned := slices.ContainsFunc(rows, func(f *logv1.FloatingAddress) bool { return f.Uid == h.uid && f.NodeId == m.ID && f.Verified })
-		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !w.PausedSince(m, h.since) {
+		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !w.PausedSince(m, h.since-2e9) { // a renewal needs a tick
 			w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", m.Name, h.address, hasLease, e.Answered == h.address)
 		}
 	}

@@ -503,7 +503,8 @@ func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
 
 	s.fenceHost(s.ant, false)
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
-	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.ant})
+	s.fenceHost(s.ant, true)
+	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.ant, "Placement.NodeId": s.ant})
 }
 
 func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {

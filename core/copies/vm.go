@@ -173,10 +173,11 @@ func DateHolds(holds []*logv1.VolumeHold, old *logv1.VM) {
 func (s Site) MustLeave(vm *logv1.VM) bool {
 	host := vm.Placement.NodeId
 	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) })
+	staysWithDisks := s.IsIdle(vm) && len(vm.Disks) > 0 // its volumes can move without it
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		hosts := Startable(v)
 		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
-		return v.Replication.RecoverFrom != 0 || len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
+		return v.Replication.RecoverFrom != 0 || !staysWithDisks && len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
 	})
 }
 

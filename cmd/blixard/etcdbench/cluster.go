@@ -24,8 +24,9 @@ type cluster struct {
 	processes []*exec.Cmd
 	// dial returns the client with a number. Client 0 begins at the leader, and the others begin evenly spread.
 	dial func(i int) (conn, error)
-	// names counts the creates.
-	names atomic.Int64
+	// names counts the creates, and flushed those before the last call of awaitIdle.
+	names   atomic.Int64
+	flushed int64
 }
 
 // A conn is one client with its own connection.
@@ -77,6 +78,10 @@ func (c *cluster) usage() (cpu, resident float64, err error) {
 
 // awaitIdle returns the CPU seconds of the servers, once they use less than a quarter of a core.
 func (c *cluster) awaitIdle(ctx context.Context) (cpu float64, err error) {
+	if created := c.names.Load(); created > c.flushed {
+		time.Sleep(500 * time.Millisecond) // Blixard writes its state that long after a change
+		c.flushed = created
+	}
 	earlier := -1.0
 	err = await(ctx, "idle servers", func(context.Context) (err error) {
 		if cpu, _, err = c.usage(); err == nil && cpu-earlier > retryInterval.Seconds()/4 {

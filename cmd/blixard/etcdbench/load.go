@@ -154,9 +154,12 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 			conns[j] = append(conns[j], to)
 		}
 		for range 3 { // Blixard's clients learn who leads, try that server, and move there
-			if err := c.runTurn(ctx, new(sample), conns[j], clients, do); err != nil {
+			if _, err := c.callAll(ctx, conns[j], clients, do); err != nil {
 				return nil, err
 			}
+		}
+		if _, err := c.awaitIdle(ctx); err != nil {
+			return nil, err
 		}
 	}
 	for range turns {

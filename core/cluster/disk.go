@@ -87,8 +87,8 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 		return // a placed VM that moves leaves its disks behind or takes them along
 	}
 	for _, d := range vm.Disks {
-		if !owndisk.TiedToHost(d) || owndisk.StaysMissing(vm, d) ||
-			!owndisk.WaitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
+		mayReturn := (d.Missing == "" || vm.Searching) && s.isAboutToGetLease(s.Node(d.NodeId))
+		if !owndisk.TiedToHost(d) || owndisk.StaysMissing(vm, d) || !owndisk.WaitsForHost(vm) && !mayReturn && !s.fitsNode(*n, s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}

@@ -173,7 +173,7 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 }
 
 // runTurn adds calls to s. Then it waits until the servers are idle, so that their remaining work does not slow the
-// next system down. That work counts as CPU time of s.
+// next system down. The CPU time of s includes that work.
 func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls int, do call) error {
 	cpuBefore, _, err := c.usage()
 	if err != nil {

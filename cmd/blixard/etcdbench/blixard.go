@@ -35,7 +35,7 @@ func blixard(name, program string, placed bool) system {
 }
 
 // startBlixard starts servers and hosts, and then pauses the hosts: they would use the machine to start the VMs. With
-// their long leases, the hosts are ready for three more minutes.
+// the longest interval between renewals, the hosts are ready for three more minutes.
 func startBlixard(ctx context.Context, c *cluster, program string) (_ *mtls.Token, servers []string, _ error) {
 	addresses, err := freeAddresses(serverCount + hostCount)
 	if err != nil {

@@ -111,14 +111,15 @@ const retryInterval = 100 * time.Millisecond
 func await(ctx context.Context, what string, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for {
-		err := try(ctx)
-		if err == nil {
+	for cause := error(nil); ; {
+		if err := try(ctx); err == nil {
 			return nil
+		} else if cause == nil || ctx.Err() == nil { // an interrupted try does not show the cause
+			cause = err
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait for %s: %w", what, errors.Join(err, ctx.Err()))
+			return fmt.Errorf("wait for %s: %w", what, errors.Join(cause, ctx.Err()))
 		case <-time.After(retryInterval):
 		}
 	}

@@ -16,9 +16,20 @@ import (
 // text is the content of each create.
 var text = strings.Repeat("0123456789", 60)
 
-// loads lists the numbers of clients. Each system gets the same number of creates, so that memory is comparable.
-// The speed of a shared machine changes within seconds, so the systems take turns within each load.
-var loads = [...]struct{ clients, creates, reads, turns int }{{1, 1500, 2500, 10}, {64, 13_500, 16_000, 5}, {256, 16_000, 24_000, 4}}
+// loads lists the numbers of clients. The speed of a shared machine changes within seconds, so the systems take turns within each load.
+var loads = [...]struct{ clients, turns int }{{1, 10}, {64, 5}, {256, 4}}
+
+// operations has the number of calls in each load. Each system gets the same number of creates, so that memory is comparable.
+// The creates come first, while the paused hosts are ready.
+var operations = [...]struct {
+	name    string
+	do      call
+	calls   [len(loads)]int
+	samples func(*result) []sample
+}{
+	{"creates", create, [...]int{1500, 13_500, 16_000}, func(r *result) []sample { return r.creates[:] }},
+	{"reads", read, [...]int{2500, 16_000, 24_000}, func(r *result) []sample { return r.reads[:] }},
+}
 
 // batchSizes are the VMs in one request. batchedVMs are created with each size, by batchClients.
 var batchSizes = [...]int{10, 100}
@@ -93,24 +104,17 @@ func (c *cluster) newName() string                          { return fmt.Sprint(
 func create(ctx context.Context, c *cluster, to conn) error { return to.create(ctx, c.newName()) }
 func read(ctx context.Context, _ *cluster, from conn) error { return from.read(ctx, "vm-1") }
 
-// runLoads fills the result of each cluster. The creates come first, while the paused hosts are ready.
+// runLoads fills the result of each cluster.
 func runLoads(ctx context.Context, clusters []*cluster, results []result) error {
-	for n := range 2 * len(loads) {
-		i, isRead := n%len(loads), n >= len(loads)
-		what, calls, do := "creates", loads[i].creates, create
-		if isRead {
-			what, calls, do = "reads", loads[i].reads, read
-		}
-		fmt.Fprintf(os.Stderr, "  %s, %d at a time\n", what, loads[i].clients)
-		samples, err := takeTurns(ctx, clusters, loads[i].clients, calls, loads[i].turns, do)
-		if err != nil {
-			return err
-		}
-		for j, s := range samples {
-			if isRead {
-				results[j].reads[i] = s
-			} else {
-				results[j].creates[i] = s
+	for _, op := range operations {
+		for i, load := range loads {
+			fmt.Fprintf(os.Stderr, "  %s, %d at a time\n", op.name, load.clients)
+			samples, err := takeTurns(ctx, clusters, load.clients, op.calls[i], load.turns, op.do)
+			if err != nil {
+				return err
+			}
+			for j, s := range samples {
+				op.samples(&results[j])[i] = s
 			}
 		}
 	}

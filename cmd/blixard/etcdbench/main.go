@@ -39,22 +39,37 @@ func main() {
 	case flag.NArg() > 0 || *rounds < 1:
 		err = errors.New("use only flags, and at least one round: -h lists them")
 	default:
-		for _, placed := range []bool{true, false} {
-			present := blixard("Blixard", *program, placed)
-			present.hasBatches = true
-			systems := []system{present, {name: "etcd", start: startEtcd}}
-			if *before != "" {
-				systems = append(systems, blixard("the earlier program", *before, placed))
-			}
-			if systems = slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, *only) }); err == nil && len(systems) > 0 {
-				err = compare(ctx, systems, *rounds)
-			}
-		}
+		err = compareKinds(ctx, *program, *before, *only, *rounds)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "etcdbench:", err)
 		os.Exit(1)
 	}
+}
+
+// compareKinds makes one comparison for VMs that are placed, and one for VMs that fit no host.
+func compareKinds(ctx context.Context, program, before, only string, rounds int) error {
+	matches := 0
+	for _, placed := range []bool{true, false} {
+		present := blixard("Blixard", program, placed)
+		present.hasBatches = true
+		systems := []system{present, {name: "etcd", start: startEtcd}}
+		if before != "" {
+			systems = append(systems, blixard("the earlier program", before, placed))
+		}
+		systems = slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, only) })
+		if len(systems) == 0 {
+			continue
+		}
+		matches += len(systems)
+		if err := compare(ctx, systems, rounds); err != nil {
+			return err
+		}
+	}
+	if matches == 0 {
+		return fmt.Errorf("no system has %q in its name: try Blixard, etcd, placed or \"no host\"", only)
+	}
+	return nil
 }
 
 // compare runs the systems in turns, and prints the figures of each, and the ratios of the first to the others.

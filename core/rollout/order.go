@@ -32,6 +32,7 @@ const (
 	awaitStable // up for the time of UpdateConfig.MonitorMs
 	awaitGone
 	awaitCopied
+	awaitVolumeGone // for at most deletionMs
 )
 
 type task struct {
@@ -110,6 +111,11 @@ func (p *Plan) tasks() []task {
 	kept := filter(all, func(c *Change) bool { return !c.Delete })
 	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() || c.Retag || c.hasNewRelease() }), accept)
 	s.send(p.Cleanup...)
+	for _, req := range p.Cleanup { // the next deploy may need the name
+		if deletion, ok := req.(*blixardv1.DeleteVolumeRequest); ok {
+			s.tasks = append(s.tasks, task{verb: awaitVolumeGone, request: &blixardv1.GetVolumeRequest{Name: deletion.Name}})
+		}
+	}
 	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() && c.copies() > 1 }), awaitCopied)
 	s.add(filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() }), awaitStable)
 	return s.tasks

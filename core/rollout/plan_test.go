@@ -48,6 +48,8 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 		c.Volumes, line = append(c.Volumes, &blixardv1.Volume{Name: name, Spec: req.Spec, Annotations: req.Annotations}), "+"+name
 	case *blixardv1.DeleteVolumeRequest:
 		line = "-" + name
+	case *blixardv1.GetVolumeRequest:
+		line = "await:" + name
 	case *blixardv1.PrefetchImageRequest:
 		line = "fetch:" + name
 	}
@@ -184,6 +186,24 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	c.expect(shop(service("renamed", "d:1", "data")), Options{Prune: true}, "-db-1 +renamed up:renamed -db-2")
 }
 
+// Seed 94: a deploy just after --down --volumes has failed, because the old volume still had the name.
+func TestDownWaitsForDeletedVolumes(t *testing.T) {
+	c, f := newFake(t, 1), shop(service("db", "d:1", "data"))
+	c.expect(f, Options{}, "+data +db up:db")
+	r, res, polls := New(c.expect(f, Options{Down: true, DeleteData: true}, "-db -data await:data")), Result{}, 0
+	step := r.Next(res)
+	for ; step.Request != nil; step = r.Next(res) {
+		if _, res.TimedOut = step.Request.(*blixardv1.GetVolumeRequest); res.TimedOut { // the host is down
+			polls, res.NowMs = polls+1, res.NowMs+deletionMs/3
+		}
+	}
+	if polls != 4 || r.Failure != nil || !strings.Contains(fmt.Sprint(step.Events), "still being deleted") {
+		t.Errorf("the rollout ends after %d polls with %v and %v", polls, r.Failure, step.Events)
+	}
+	c.VMs, c.Volumes[0].Status = nil, &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase_VOLUME_PHASE_DELETING}
+	c.refuses(f, "the volume data is being deleted")
+}
+
 func TestRolloutKeepsUnnamedVolumesByPath(t *testing.T) {
 	c := newFake(t, 1)
 	image := func(path string) *blixardv1.Image {
@@ -215,7 +235,7 @@ func TestRolloutChangesOnlyItsFleet(t *testing.T) {
 	all := Options{Down: true, DeleteData: true}
 	c.expect(shop(), all, "-web")
 	c.expect(&Fleet{Name: "blog"}, all, "-blog-web")
-	c.expect(shop(), all, "-data")
+	c.expect(shop(), all, "-data await:data")
 
 	flake := []*Service{{Name: "mail", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}}}
 	c.expect(&Fleet{Services: flake}, ann, "+mail up:mail")

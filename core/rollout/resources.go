@@ -112,6 +112,8 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 		p.Setup = append(p.Setup, req)
 	}
 	switch other := old.GetAnnotations()[vmspec.FleetAnnotation]; {
+	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
+		return refuse("deploy again when it is gone", "the volume %s is being deleted", name)
 	case old == nil && v.External:
 		return missingExternal("volume", name)
 	case old == nil:

@@ -16,7 +16,9 @@ const (
 	defaultMonitorMs = 3000
 	// headStartMs limits the wait for a dependency that only has to start. The dependency may need the waiting service.
 	headStartMs = 15_000
-	pollMs      = 200
+	// deletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
+	deletionMs = 30_000
+	pollMs     = 200
 )
 
 // Step is what the caller does next: report the events, wait for PauseMs, and send the request.
@@ -29,7 +31,7 @@ type Step struct {
 	Repeated bool
 }
 
-// Event is a line for the user. Text continues a sentence that begins with the name of the VM.
+// Event is a line for the user. Text continues a sentence that begins with the name of the VM, or of a volume.
 type Event struct {
 	VM, Text string
 	Problem  bool
@@ -40,7 +42,8 @@ type Result struct {
 	// NowMs is the time of a monotonic clock.
 	NowMs int64
 	// VM is the answer to a request about a VM. With TimedOut, it is the VM's present state, or nil.
-	VM       *blixardv1.VM
+	VM *blixardv1.VM
+	// TimedOut means that the condition of a wait does not hold yet, or that the volume of a GetVolumeRequest may still exist.
 	TimedOut bool
 	Err      error
 	// Batch has a result for each request of a BatchCreateVMsRequest, which may be of any size.
@@ -59,6 +62,7 @@ type Rollout struct {
 	vms       map[*Change]*progress
 	events    []Event
 	failed    *Change
+	deletedMs *int64 // when the wait for deleted volumes began
 }
 
 // progress is what a rollout has seen of one VM.
@@ -163,7 +167,7 @@ func (r *Rollout) isNeedless(t task) bool {
 }
 
 func (r *Rollout) request(t task) proto.Message {
-	if t.verb == send {
+	if t.Change == nil {
 		return t.request
 	}
 	v, o := r.vms[t.Change], r.plan.Options
@@ -200,6 +204,8 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 		return false, &Error{Cause: res.Err}
 	} else if t.verb == send {
 		return true, nil
+	} else if t.verb == awaitVolumeGone {
+		return r.judgeDeletion(t.request.(*blixardv1.GetVolumeRequest).Name, res), nil
 	}
 	v := r.vms[t.Change]
 	v.seen = cmp.Or(res.VM, v.seen)
@@ -221,6 +227,16 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 		return r.judgeStart(t, v, res)
 	}
 	return !res.TimedOut, nil
+}
+
+// judgeDeletion reports whether the wait for a deleted volume has ended.
+func (r *Rollout) judgeDeletion(volume string, res Result) bool {
+	r.deletedMs = cmp.Or(r.deletedMs, &res.NowMs)
+	isLate := res.TimedOut && res.NowMs-*r.deletedMs >= deletionMs
+	if isLate {
+		r.events = append(r.events, Event{VM: volume, Text: "is still being deleted; 'blixard volume get " + volume + "' shows why.", Problem: true})
+	}
+	return isLate || !res.TimedOut
 }
 
 // judgeStart reports whether a VM has come as far as a task requires, or returns why it will not.

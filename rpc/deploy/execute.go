@@ -59,6 +59,9 @@ func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.R
 			if res = wait(stepCtx, api, req); res.VM.GetStatus() != nil {
 				o.Waiting(res.VM)
 			}
+		case *blixardv1.GetVolumeRequest:
+			_, err := api.Volume.GetVolume(stepCtx, req)
+			res = rollout.Result{TimedOut: connect.CodeOf(err) != connect.CodeNotFound}
 		case *blixardv1.PrefetchImageRequest:
 			res = rollout.Result{Err: prefetch(stepCtx, api, req, o)}
 		case *blixardv1.StreamVMLogsRequest:

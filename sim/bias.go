@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
+	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -353,15 +354,22 @@ func Containers(c *Config) {
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
 }
 
-// Deploys has two users deploy one fleet among the faults of the seed. Some deploys are killed, and some lose their lock.
+// Deploys has two users deploy one fleet among faults. Some deploys are killed, and some lose their lock.
 func Deploys(c *Config) {
 	c.useImageVMs()
 	m := c.Mix
 	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
 	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 4*time.Minute, false
 	m.Every, m.Longest = max(m.Every, 15*time.Second), min(m.Longest, 30*time.Second)
-	if chance.Stream(c.Seed, "deploys resume").IntN(4) == 0 {
+	r := chance.Stream(c.Seed, "deploys")
+	if r.IntN(4) == 0 {
 		Resuming(c)
+	}
+	if r.IntN(3) > 0 {
+		m.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 1, "Reboot": 2, "GuestCrash": 1, "Drained": 1, "Clog": 1}
+	}
+	if r.IntN(2) == 0 {
+		m.Drill = drill.Deploy
 	}
 }
 

@@ -39,7 +39,7 @@ func TestRolloutIsCompletedAfterEachInterruption(t *testing.T) {
 				}
 			}
 			expect(deployer.Deploy{Source: deployer.Source{Replicas: 2, Nix: 1}}, false, "0100")
-			expect(deployer.Deploy{Source: deployer.Source{Replicas: 3, Nix: 2, DB: 1, Web: 1, StartFirst: true}}, false, "12111")
+			expect(deployer.Deploy{Source: deployer.Source{Replicas: 3, Nix: 2, DB: 1, Web: 1, Update: rollout.UpdateConfig{StartFirst: true}}}, false, "12111")
 			expect(deployer.Deploy{Source: deployer.Source{Replicas: 3, Nix: 3, DB: 1, Web: deployer.BrokenVersion}}, true, "12111")
 			expect(deployer.Deploy{Options: rollout.Options{Rollback: true}}, false, "0100")
 			expect(deployer.Deploy{Options: rollout.Options{Down: true}}, false, "")

@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/refusals"
 	"github.com/blixard/blixard/sim/rights"
 	"github.com/blixard/blixard/sim/world"
@@ -31,8 +32,8 @@ func subscribeTrials(w Site) {
 				if users := f.State.Users(); len(users) > 0 && r.IntN(4) == 0 {
 					role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
 					tryAs(w, f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
-				} else {
-					try(w, f.State.Freeze(), drawOp(r, f.State))
+				} else if r.IntN(8) > 0 || !tryLateStart(w, r, f.State) {
+					try(w, f.State.Freeze(), *w.Before, drawOp(r, f.State))
 				}
 			}
 		}
@@ -41,6 +42,9 @@ func subscribeTrials(w Site) {
 
 // drawOp returns an operation on an existing resource.
 func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
+	if r.IntN(5) == 0 {
+		return drawNetworkOp(r, s)
+	}
 	toss := func() bool { return r.IntN(2) == 0 }
 	node := chance.Pick(r, slices.Collect(s.Nodes)...).Name
 	ops := []proto.Message{
@@ -49,14 +53,12 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 		&logv1.RestoreNodeOp{Name: node}, &logv1.ConfirmOffOp{Name: node},
 		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss()},
 		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: 1 << r.IntN(22)}, Host: chance.Pick(r, "", node), Written: toss()},
-	}
-	if n := pick(r, s.Networks); n != nil {
-		ops = append(ops, &logv1.DeleteNetworkOp{Name: n.Name})
+		&logv1.PutSecretOp{Name: "trial", Encrypted: []byte(chance.Pick(r, "present", "retired"))},
 	}
 	if secret := pick(r, slices.Values(cluster.Secrets(s))); secret != nil {
 		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
 	}
-	if vm := pick(r, func(f func(*logv1.VM) bool) { s.VMs("", f) }); vm != nil {
+	if vm := pickVM(r, s, func(*logv1.VM) bool { return true }); vm != nil {
 		name, grace := vm.Name, chance.Pick(r, nil, new(uint32(500)))
 		ops = append(ops,
 			&logv1.PowerOp{Name: name, Run: true, Restart: toss(), AwaitClient: toss()}, &logv1.PowerOp{Name: name, StopGraceMs: grace},
@@ -112,19 +114,35 @@ func tryAs(w Site, fork *cluster.State, op proto.Message, user *logv1.User, role
 	fork.Apply(last.Applied+1, last.AppliedTerm, nextCommand(w, fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
 	cmd := nextCommand(w, fork, op)
 	cmd.Principal, cmd.Credential = user.Name, &logv1.Credential{Key: user.Key}
+	var withRole newest.Records
+	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().GetNetworks()) > 0 { // the role limits the ports
+		withRole = newest.RecordsOf(fork)
+	}
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
-	if promise, why := rights.CheckRole(*w.Before, cmd, role, resp.Error); promise != "" {
+	promise, why := rights.CheckRole(*w.Before, cmd, role, resp.Error)
+	if promise == "" && withRole != nil {
+		countRefusal(w, resp)
+		promise, why = refusals.Check(withRole, cmd, resp.Error)
+	}
+	if promise != "" {
 		w.FailRun(Tried, "after index %d: %s %v %s", last.Applied, client.OpName(cmd), op, why)
 	}
 }
 
-// try applies an operation to a copy of the newest state.
-func try(w Site, fork *cluster.State, op proto.Message) {
+func countRefusal(w Site, resp *logv1.Response) {
+	if resp.Error != nil {
+		w.CountEvent("Refused" + resp.Error.Reason)
+	}
+}
+
+// try applies an operation to a copy of a state, which has the records before.
+func try(w Site, fork *cluster.State, before newest.Records, op proto.Message) {
 	last, cmd := fork.Meta(), nextCommand(w, fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
-	e := &entry{before: *w.Before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
+	e := &entry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
+	countRefusal(w, resp)
 	_, why := refusals.Check(e.before, cmd, resp.Error)
-	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm() != nil { // package refusals leaves out validation
+	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm().GetNamePrefix() != "" { // package refusals leaves out validation
 		why = fmt.Sprint("is valid, and is refused: ", resp.Error)
 	} else if resp.Error == nil {
 		if e.accepted = cmd; !w.HasEffect(cmd, resp) {

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/sim/audit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/watcher"
@@ -70,10 +71,11 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{}, &promptChecker{},
+		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{},
 	} {
 		c.subscribe(e)
 	}
+	needless.SubscribePrompt(w, func() { e.checks["prompt"]++ })
 	services.Subscribe(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
 	audit.Subscribe(audit.Site{World: w, Before: &e.before, Checks: e.checks, HasEffect: func(cmd *logv1.Command, resp *logv1.Response) bool {
 		return hasRequestedValues(cmd, resp) && tagsMismatch(cmd, resp) == ""

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/mirrors"
@@ -165,7 +166,8 @@ func (ck *disksChecker) recordReport(n *newest.State, m *world.Machine) {
 // must be a fault, the removal of its host, or a limit of restores.
 func (ck *disksChecker) lacksDisk(w *env, vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		if m := w.LiveHost(d.NodeId); d.Missing == "" || m.HasDisk(vm.Uid, d) && m.ActiveDir(vm.Uid) != nil {
+		isUnused := vm.Placement == nil && !vm.Searching && !slices.Contains(vmspec.OwnDisks(vmspec.WithoutOwnMounts(vm.Spec)), d.Name)
+		if m := w.LiveHost(d.NodeId); d.Missing == "" || isUnused || m.HasDisk(vm.Uid, d) && m.ActiveDir(vm.Uid) != nil {
 			return false
 		}
 		was := ck.wrote[vm.Uid+"/"+d.Name]

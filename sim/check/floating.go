@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/lan"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/holder"
 )
 
 // floatingChecker checks floating addresses:
@@ -40,10 +41,8 @@ const (
 )
 
 func (ck *floatingChecker) subscribe(w *env) {
-	ck.held = map[*world.Machine][]heldAddress{}
-	reset := func() { ck.records = map[string]*logv1.FloatingAddress{} }
-	eachGeneration(w, reset)
-	onGap(w, func(*cluster.State) { reset() })
+	ck.held, ck.records = map[*world.Machine][]heldAddress{}, map[string]*logv1.FloatingAddress{}
+	onGap(w, func(s *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(s)) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e world.HolderStepped) { ck.onStep(w, e) })
 }
@@ -84,7 +83,8 @@ func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
 	hasLease, rows := m.Floating.LeaseDeadline > m.BootTime(), m.Floating.Rows
 	for _, h := range ck.held[m] {
 		isAssigned := slices.ContainsFunc(rows, func(f *logv1.FloatingAddress) bool { return f.Uid == h.uid && f.NodeId == m.ID && f.Verified })
-		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !w.PausedSince(m, h.since-2e9) { // a renewal needs a tick
+		mayExpire := !slices.Contains(e.Actions, holder.Action{Verb: holder.Release, Address: h.address}) && w.PausedSince(m, h.since-2e9) // until a tick
+		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !mayExpire {
 			w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", m.Name, h.address, hasLease, e.Answered == h.address)
 		}
 	}

@@ -44,9 +44,12 @@ func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
 		c.Networks = append(c.Networks, resource.Network(n, 0, 0))
 	}
 	for _, s := range cluster.Secrets(view) {
-		secret, wanted := resource.Secret(s, nil), f.Secrets[0].Create
-		if c.Secrets = append(c.Secrets, secret); rollout.IsVersionOf(secret, f.Name, wanted.Name) && bytes.Equal(s.Encrypted, wanted.Spec.Value) {
-			c.CurrentSecrets[wanted.Name] = s.Name
+		secret := resource.Secret(s, nil)
+		c.Secrets = append(c.Secrets, secret)
+		for _, wanted := range f.Secrets {
+			if rollout.IsVersionOf(secret, f.Name, wanted.Create.Name) && bytes.Equal(s.Encrypted, wanted.Create.Spec.Value) {
+				c.CurrentSecrets[wanted.Create.Name] = s.Name
+			}
 		}
 	}
 	for _, name := range images {

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/refusals"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -19,6 +20,7 @@ const (
 	KeepsData  = "a deploy deletes or rolls back no data unless its user asks"
 	Complete   = "after a successful deploy, the fleet is as its source describes"
 	Undone     = "a failed deploy returns the VMs without data to an earlier version"
+	Succeeds   = "a deploy of a good source succeeds without faults"
 )
 
 // Checker follows the changes of deploys in the log. The zero value is ready.
@@ -28,7 +30,7 @@ type Checker struct {
 	restarts     map[string]restart
 	healthySince map[string]uint64
 	restartedBy  map[string]uint64 // by uid: the session
-	replicas     map[uint64]uint32 // by session: the number that the source asks for
+	sources      map[uint64]Source // by session, except for rollbacks
 }
 
 // Planned is emitted before the first change of a deploy.
@@ -39,11 +41,11 @@ type Planned struct {
 
 // OnPlanned records the source of a deploy.
 func (ck *Checker) OnPlanned(e Planned) {
-	if ck.replicas == nil {
-		ck.replicas = map[uint64]uint32{}
+	if ck.sources == nil {
+		ck.sources = map[uint64]Source{}
 	}
 	if !e.Options.Rollback {
-		ck.replicas[e.session] = e.Replicas
+		ck.sources[e.session] = e.Source
 	}
 }
 
@@ -51,8 +53,8 @@ func (ck *Checker) OnPlanned(e Planned) {
 // The deploy deletes that replica last, and can't wait for it.
 func (ck *Checker) isSurplus(vm *logv1.VM) bool {
 	number, _ := strconv.Atoi(vm.Name[strings.LastIndexByte(vm.Name, '-')+1:])
-	wanted, known := ck.replicas[ck.session]
-	return known && number > int(wanted) && ck.restartedBy[vm.Uid] != ck.session
+	wanted, known := ck.sources[ck.session]
+	return known && number > int(wanted.Replicas) && ck.restartedBy[vm.Uid] != ck.session
 }
 
 // restart is the start that a deploy has ended.
@@ -104,12 +106,57 @@ func isHealthy(vm *logv1.VM) bool {
 	return vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Health == logv1.HealthState_HEALTH_STATE_HEALTHY
 }
 
+// checkOthers checks the replicas beside one that is restarted. The source may allow several restarts at a time.
 func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM) {
+	allowed := max(ck.sources[ck.session].Update.Parallelism, 1) - 1
 	for _, other := range world.SortedValues(w.Newest.VMs) {
-		if _, waits := ck.restarts[other.Uid]; waits && other.Uid != vm.Uid && !other.Deleting && !ck.isSurplus(other) {
+		if _, waits := ck.restarts[other.Uid]; !waits || other.Uid == vm.Uid || other.Deleting || ck.isSurplus(other) {
+			continue
+		} else if allowed == 0 {
 			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart", w.Newest.Index, vm.Name, other.Name)
 		}
+		allowed--
 	}
+}
+
+// checkRefusal compares the error of a plan, which may be nil, with the VMs of the fleet.
+func (d *Deploy) checkRefusal(view *cluster.State, err error) {
+	var vms []*logv1.VM
+	view.VMs("", func(vm *logv1.VM) bool {
+		if IsOfFleet(vm) {
+			vms = append(vms, vm)
+		}
+		return true
+	})
+	has := func(matches func(*logv1.VM) bool) bool { return slices.ContainsFunc(vms, matches) }
+	db, hasSource := view.VM(DB), !d.Options.Down && !d.Options.Rollback
+	isDBDown, isDataDeleted := hasSource && db != nil && (!db.Run || db.Paused), hasSource && view.Volume(fleetName).GetDeleting()
+	isPossible := err == nil
+	for _, refusal := range []struct {
+		text      string
+		may, must bool
+	}{
+		{"is being deleted", hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
+		{"the volume fleet is being deleted", isDataDeleted, isDataDeleted},
+		{"is stopped or paused", isDBDown, isDBDown && view.VM(Web+"-1") == nil},
+		{"has no VMs", d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
+		{"no longer has its generation", d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
+	} {
+		if err == nil && refusal.must {
+			d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.session, refusal.text)
+		}
+		isPossible = isPossible || refusal.may && strings.Contains(err.Error(), refusal.text)
+	}
+	if !isPossible {
+		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.session, err)
+	}
+}
+
+// lacksEarlierSpec reports whether the spec that preceded the last deploy of a VM has left its history.
+func lacksEarlierSpec(view *cluster.State, vm *logv1.VM) bool {
+	from := rollout.RecordOf(vm.Tags.GetAnnotations()).From
+	return from != 0 && from != vm.SpecGeneration &&
+		!slices.ContainsFunc(view.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == from })
 }
 
 // checkRequest compares a change with what its user has allowed.
@@ -142,7 +189,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	if d.Failure != nil {
 		for _, c := range d.plan.Changes() {
 			vm, wasGood := view.VM(c.Name), c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
-			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback {
+			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !d.Update.NoRollback {
 				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.session, vm.Name)
 			}
 		}

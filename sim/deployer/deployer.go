@@ -34,6 +34,8 @@ type Deploy struct {
 	Options rollout.Options
 	// The command is killed, or its machine sleeps, before the change with this number; 0: never.
 	KillAt, StallAt int
+	// AfterHealing lets the command run outside of the phase with faults. Any other is killed at the end of that phase.
+	AfterHealing bool
 
 	// Ended is set at any end, and Finished if the rollout has reached its last step.
 	Ended, Finished bool
@@ -73,8 +75,7 @@ func Start(w *world.World, pool *client.Pool) (resume func()) {
 		var next func()
 		next = func() {
 			if source.Replicas == 0 || r.IntN(3) > 0 { // otherwise the user repeats the command
-				source = Source{Replicas: uint32(1 + r.IntN(3)), Web: r.IntN(BrokenVersion + 1), DB: chance.Pick(r, 0, 0, 0, 1, BrokenVersion),
-					Nix: r.IntN(BrokenVersion + 1), StartFirst: r.IntN(4) == 0}
+				source = DrawSource(r, true)
 			}
 			kind := r.IntN(12)
 			d := &Deploy{Source: source, KillAt: r.IntN(40), StallAt: r.IntN(60), then: next, Options: rollout.Options{
@@ -117,10 +118,12 @@ func (d *Deploy) end(event string) {
 	}
 }
 
+func (d *Deploy) isLate() bool { return d.user.w.Phase != world.Safety && !d.AfterHealing }
+
 // send sends a change, and ends the deploy if its outcome is unknown.
 func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 	u := d.user
-	if u.w.Phase != world.Safety {
+	if d.isLate() {
 		d.end("DeployKilled")
 		return
 	}
@@ -138,7 +141,7 @@ func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 // read waits for a leader that has applied the user's last change.
 func (d *Deploy) read(then func(*cluster.State)) {
 	w := d.user.w
-	if view := w.View(); w.Phase != world.Safety {
+	if view := w.View(); d.isLate() {
 		d.end("DeployKilled")
 	} else if view != nil && view.Revision() >= d.user.revision {
 		then(view)
@@ -154,7 +157,8 @@ func (d *Deploy) provide(ops []*client.Operation) {
 	}
 	d.read(func(view *cluster.State) {
 		var err error
-		if d.plan, err = d.Plan(view); err != nil {
+		d.plan, err = d.Plan(view)
+		if d.checkRefusal(view, err); err != nil {
 			d.release("DeployRefused")
 			return
 		}
@@ -201,6 +205,8 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 		}
 	case *blixardv1.PrefetchImageRequest, *blixardv1.StreamVMLogsRequest:
 		d.next(rollout.Result{})
+	case *blixardv1.GetVolumeRequest:
+		d.next(rollout.Result{TimedOut: view.Volume(req.Name) != nil})
 	case *blixardv1.GetVMRequest:
 		res := observe(view, &blixardv1.WaitVMRequest{Name: req.Name, Condition: blixardv1.VMCondition_VM_CONDITION_DELETED})
 		if res.TimedOut = false; res.VM == nil {

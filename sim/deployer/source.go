@@ -2,6 +2,7 @@ package deployer
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -32,7 +34,22 @@ type Source struct {
 	// The versions of the services. With Nix 0, the fleet lacks that service.
 	Web, DB, Nix int
 	Replicas     uint32
-	StartFirst   bool
+	Update       rollout.UpdateConfig
+	// Entangled gives the web server ports, a second secret that the database shares, and a dependency on the flake.
+	// An update of the database then restarts the web server.
+	Entangled bool
+}
+
+// DrawSource returns a random source. Its services work unless mayBreak is set.
+func DrawSource(r *rand.Rand, mayBreak bool) Source {
+	newest := BrokenVersion - 1
+	if mayBreak {
+		newest++
+	}
+	s := Source{Replicas: uint32(1 + r.IntN(3)), Web: r.IntN(newest + 1), DB: chance.Pick(r, 0, 0, 0, 1, newest), Nix: r.IntN(newest + 1)}
+	s.Entangled, s.Update = r.IntN(3) == 0, rollout.UpdateConfig{StartFirst: r.IntN(4) == 0, NoRollback: r.IntN(8) == 0,
+		Parallelism: chance.Pick[uint32](r, 0, 0, 1, 2), DelayMs: chance.Pick[int64](r, 0, 0, 2000), MonitorMs: chance.Pick[int64](r, 0, 0, 4000)}
+	return s
 }
 
 // versionOf returns the version of a spec, which is stored as its priority.
@@ -59,12 +76,21 @@ func (s Source) fleet() *rollout.Fleet {
 	f := &rollout.Fleet{
 		Name: fleetName,
 		Services: []*rollout.Service{{Name: DB, Spec: db}, {Name: Web, Spec: newSpec(s.Web), Replicas: &s.Replicas,
-			Update: rollout.UpdateConfig{StartFirst: s.StartFirst}, DependsOn: []rollout.Dependency{{Service: DB, Condition: rollout.Healthy}}}},
+			Update: s.Update, DependsOn: []rollout.Dependency{{Service: DB, Condition: rollout.Healthy}}}},
 		Networks: []rollout.Resource[*blixardv1.CreateNetworkRequest]{{Create: &blixardv1.CreateNetworkRequest{Name: fleetName}}},
 		Volumes: []rollout.Resource[*blixardv1.CreateVolumeRequest]{
 			{Create: &blixardv1.CreateVolumeRequest{Name: fleetName, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 << 20}}}},
 		Secrets: []rollout.Resource[*blixardv1.CreateSecretRequest]{
 			{Create: &blixardv1.CreateSecretRequest{Name: fleetName, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, s.DB)}}}},
+	}
+	if web := f.Services[1]; s.Entangled {
+		shared := &blixardv1.SecretMount{Secret: "shared"}
+		db.Secrets, web.Spec.Secrets = append(db.Secrets, shared), []*blixardv1.SecretMount{shared}
+		f.Secrets = append(f.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{
+			Create: &blixardv1.CreateSecretRequest{Name: shared.Secret, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, "shared ", s.Nix%2)}}})
+		web.Spec.Interfaces[0].Ports = []*blixardv1.PortForward{{HostPort: 9000, GuestPort: 80}, {HostPort: uint32(9001 + s.Web%2), GuestPort: 81}}
+		web.DependsOn[0].Restart = true
+		web.DependsOn = append(web.DependsOn, rollout.Dependency{Service: Nix, Condition: rollout.Started, Optional: true})
 	}
 	if s.Nix != 0 {
 		f.Services = append(f.Services, &rollout.Service{Name: Nix, Spec: nix})
@@ -103,6 +129,9 @@ func serviceOf(vm *logv1.VM) string {
 	}
 	return ""
 }
+
+// IsOfFleet reports whether a VM has a name of the fleet.
+func IsOfFleet(vm *logv1.VM) bool { return serviceOf(vm) != "" }
 
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {

@@ -20,10 +20,12 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/services"
@@ -34,7 +36,7 @@ import (
 // drills has the drills by name.
 var drills = map[string]func(*env, *rand.Rand){
 	"failover": drillFailover, "restart": drillRestart, "outage": drillOutage, "settings": drillSettings, "orders": drillOrders,
-	"health": drillHealth, "crash": drillCrash, "drain": drillDrain, "moves": drillMigrations, "teardown": drillTeardown,
+	"health": drillHealth, "crash": drillCrash, "drain": drillDrain, "moves": drillMigrations, "teardown": drillTeardown, Deploy: drillDeploy,
 }
 
 // env is a converged world, with the means to disturb and check it.
@@ -66,8 +68,10 @@ const (
 	electionLimit = 15 * time.Second
 )
 
-// Names returns the names of all drills, sorted.
-func Names() []string { return slices.Sorted(maps.Keys(drills)) }
+// Names returns the names of the drills that suit any world, sorted.
+func Names() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(drills)), func(name string) bool { return name == Deploy })
+}
 
 // Run waits until all delayed messages have arrived, and runs a drill.
 func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injector, checkers *check.Checkers) {
@@ -90,14 +94,39 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	}
 }
 
+var blames = []string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed", "CopyLost", "CopyDropped"}
+
 // expectNoBlame fails the run if a later entry reports the failure of a host, a server or a copy.
+// A copy may leave the set if the last writer has not closed its session (docs/copies.md).
 func (w *env) expectNoBlame() {
+	isUnclosed := map[string]bool{} // by the uid of the volume
+	for _, v := range world.SortedValues(w.Newest.Volumes) {
+		isUnclosed[v.Uid] = !w.hasCopy(v.Uid, hasSession) && w.hasCopy(v.Uid, func(c *blocks.Copy) bool { return !c.Label.GetClosed() })
+	}
+	world.Observe(w.World, func(e mirrors.SessionEnded) { isUnclosed[e.UID] = isUnclosed[e.UID] || e.Err != nil })
+	world.Observe(w.World, func(e mirrors.SessionStarting) { // the simulated source of a live move does not wait for its session
+		isUnclosed[e.Volume.UID] = isUnclosed[e.Volume.UID] || w.hasCopy(e.Volume.UID, hasSession)
+	})
 	world.Observe(w.World, func(e world.EntryApplied) {
+		mayDrop := slices.ContainsFunc(e.Changes, func(c cluster.Change) bool {
+			v, _ := c.Record.(*logv1.ClusterVolume)
+			return isUnclosed[v.GetUid()]
+		})
 		for _, c := range e.Changes {
-			if e, _ := c.Record.(*logv1.Event); slices.Contains([]string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed", "CopyLost"}, e.GetType()) {
+			if e, _ := c.Record.(*logv1.Event); slices.Contains(blames, e.GetType()) && !(mayDrop && e.Type == "CopyDropped") {
 				w.FailRun(needless.NotBlamed, "index %d: no machine has failed, and %s has the event %s", c.Index, e.Node, e.Type)
 			}
 		}
+	})
+}
+
+func hasSession(c *blocks.Copy) bool { return c.Session != nil }
+
+// hasCopy reports whether a machine has a matching copy of the volume with a uid.
+func (w *env) hasCopy(uid string, matches func(*blocks.Copy) bool) bool {
+	return slices.ContainsFunc(w.Machines, func(m *world.Machine) bool {
+		v := m.Volumes[uid]
+		return v != nil && v.Blocks != nil && matches(v.Blocks)
 	})
 }
 

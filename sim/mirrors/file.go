@@ -124,6 +124,7 @@ func (f *file) startSession(g *world.Guest) {
 // onEnd ends the guest of a session, and reports a failure of the disk.
 func (f *file) onEnd(err error) {
 	f.w.TraceText(f.machine, fmt.Sprintf("the session of volume %s (%s) ends: %v", f.volume.Name, f.volume.UID, err))
+	world.Emit(f.w, SessionEnded{UID: f.volume.UID, Err: err})
 	if f.isEnding = false; err != nil {
 		f.retryAt = f.w.Now + int64(retryTime)
 		f.RunLater(int64(retryTime), f.follow)

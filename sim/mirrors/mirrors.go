@@ -39,6 +39,12 @@ type (
 		Volume  *world.Volume
 		Guest   *world.Guest
 	}
+	// SessionEnded follows a session. Err is nil unless the writer has crashed or failed.
+	SessionEnded struct {
+		world.External
+		UID string
+		Err error
+	}
 	// Replaced precedes the restore of a volume's file from a snapshot.
 	Replaced struct {
 		world.External

@@ -16,6 +16,8 @@ var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVm
 
 var rolloutBugs = []Mutant{
 	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{refusals.Refused, deployer.NoMix}, Harder: sim.Deploys},
+	{Name: "RollbackOfNothing", What: "a rollback of a fleet without VMs succeeds", Caught: []string{refusals.Refused}, Harder: sim.Deploys},
+	{Name: "MonitorNeverEnds", What: "a deploy with a monitor time times out", Caught: []string{deployer.Succeeds}, Harder: sim.Deploys},
 	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{deployer.OneAtATime}, Story: releaseVersions},
 	{Name: "HealthIsNotAwaited", What: "a running replica counts as healthy", Caught: []string{deployer.OneAtATime, deployer.Complete}, Story: releaseVersions},

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -31,7 +32,10 @@ var shutdownBugs = []Mutant{
 	{Name: "ShutdownAwaitsQuorum", What: "a shutdown ends only when the cluster has recorded it", Caught: []string{endsInTime}, Story: rebootWithoutQuorum},
 	{Name: "ShutdownEndsRenewals", What: "a host that shuts down renews no lease", Caught: []string{grace}, Story: rebootWithLongGrace, Config: deafVMs},
 	{Name: "NoHandover", What: "a leader that shuts down keeps its leadership", Caught: []string{handsOver}, Story: rebootLeader},
-	{Name: "NoEvacuation", What: "a VM without data waits for the fence of a host that has shut down", Caught: []string{startsSoon}, Story: rebootLeader},
+	{
+		Name: "NoEvacuation", What: "a VM without data waits for the fence of a host that has shut down", Caught: []string{startsSoon, needless.Prompt},
+		Story: rebootLeader,
+	},
 	{Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks", Caught: []string{movesWhatItMay}, Story: rebootLeader},
 	{
 		Name: "RebootWaitsForFence", What: "a single machine waits for leases that no VM has",

@@ -82,9 +82,23 @@ func (b *Blame) CheckEntry(before newest.Records) (checks int) {
 	return checks
 }
 
-// CheckPrompt applies an unrelated request to a copy of the newest state s. The request must not place or move a VM.
-// CheckPrompt reports whether any work was waiting.
-func CheckPrompt(w *world.World, s *cluster.State) bool {
+// SubscribePrompt subscribes the checker "prompt" to a new world. count is called for each check of waiting work, at most once in a second.
+func SubscribePrompt(w *world.World, count func()) {
+	var checkedAt int64
+	world.Observe(w, func(e world.EntryApplied) {
+		if e.State.Revision() != w.Newest.Index {
+			return
+		}
+		if checkEvacuation(w, e.State); w.Now-checkedAt > int64(time.Second) && checkPrompt(w, e.State) {
+			checkedAt = w.Now
+			count()
+		}
+	})
+}
+
+// checkPrompt applies an unrelated request to a copy of the newest state s. The request must not place or move a VM.
+// checkPrompt reports whether any work was waiting.
+func checkPrompt(w *world.World, s *cluster.State) bool {
 	n, isDraining, node := &w.Newest, false, ""
 	for o := range s.Nodes {
 		isDraining, node = isDraining || o.Drain != nil && !o.Drain.Done, o.Name

@@ -99,6 +99,15 @@ func Named[M proto.Message](r Records, name string) M {
 	return m
 }
 
+// All returns the records of a type by their keys in the state.
+func All[M proto.Message](r Records) map[string]M {
+	all := map[string]M{}
+	for name, m := range r[kindOf[M]()] { // any order: fills a map
+		all[kindOf[M]()+"/"+name] = m.(M)
+	}
+	return all
+}
+
 // Find returns the matching record of a type that has the lowest key.
 func Find[M proto.Message](r Records, matches func(M) bool) (found M) {
 	var lowest *string

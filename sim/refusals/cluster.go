@@ -1,6 +1,7 @@
 package refusals
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"strings"
@@ -24,6 +25,9 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.must(text.LockHeld, op.Id == 0 && op.Lock != "" && newest.Any(p.Records, func(s *logv1.Session) bool { return s.Lock == op.Lock && !s.Ended }))
 	case *logv1.PutSecretOp:
 		p.must(text.SecretExists, !op.Replace && newest.Named[*logv1.Secret](p.Records, op.Name) != nil)
+		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
+	case *logv1.ResealSecretOp:
+		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
 	case *logv1.DeleteSecretOp:
 		p.must(text.SecretNotFound, newest.Named[*logv1.Secret](p.Records, op.Name) == nil)
 		uses := func(s *logv1.VMSpec) bool {
@@ -55,6 +59,12 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.must(text.KeysChanged, op.Authority.Revision != a.GetRevision())
 		p.may(text.KeysChanged, len(a.GetEvictions()) > 0)
 	}
+}
+
+// isRetired reports whether a value begins with the id of a key that was replaced.
+func (p *prediction) isRetired(encrypted []byte) bool {
+	retired := newest.Named[*logv1.Authority](p.Records, "").GetRetiredSecretIds()
+	return slices.ContainsFunc(retired, func(id []byte) bool { return bytes.HasPrefix(encrypted, id) })
 }
 
 func (p *prediction) settings(s *logv1.Settings) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -21,13 +20,19 @@ func (p *prediction) networkOp(op proto.Message) {
 		p.must(text.NetworkExists, p.Network(op.Name) != nil)
 		p.must(text.NetworkOverlaps, p.overlapsNetwork(op.Spec.GetCidr()))
 		p.may(text.HostRangeOverlaps, op.Spec.GetCidr() != "" && op.Spec.Bridge == "")
-		p.may(text.PortIsPublished, len(op.Spec.GetHostPorts()) > 0)
+		p.must(text.HostRangeOverlaps, op.Spec.GetBridge() == "" && newest.Any(p.Records, func(n *logv1.Node) bool {
+			return !n.Lost && slices.ContainsFunc(n.Host.GetNetwork().GetRoutes(), func(route string) bool { return rangesOverlap(route, op.Spec.GetCidr()) })
+		}))
+		p.must(text.PortIsPublished, slices.ContainsFunc(op.Spec.GetHostPorts(), p.isPublished))
 	case *logv1.AllowHostPortsOp:
 		n := p.Network(op.Name)
 		p.must(text.NetworkNotFound, n == nil)
 		p.must(text.HostPortsUnfiltered, n.GetSpec().GetBridge() != "" || n.GetSpec().GetInternal())
-		p.may(text.HostPortNotAllowed, op.Remove)
-		p.may(text.PortIsPublished, !op.Remove)
+		p.must(text.HostPortNotAllowed, op.Remove && slices.ContainsFunc(op.Ports, func(r *logv1.PortRange) bool {
+			return !slices.ContainsFunc(n.GetSpec().GetHostPorts(), func(o *logv1.PortRange) bool { return portsOf(o) == portsOf(r) })
+		}))
+		p.may(text.HostPortNotAllowed, op.Remove && len(op.Ports) > 1) // the request repeats a range
+		p.must(text.PortIsPublished, !op.Remove && slices.ContainsFunc(op.Ports, p.isPublished))
 	case *logv1.DeleteNetworkOp:
 		p.must(text.NetworkNotFound, p.Network(op.Name) == nil)
 		p.must(text.DefaultNetworkKept, op.Name == vmspec.DefaultNetwork)
@@ -38,10 +43,9 @@ func (p *prediction) networkOp(op proto.Message) {
 		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
 		p.floating(op.Address)
 	case *logv1.DeleteFloatingAddressOp:
-		p.must(text.FloatingNotFound, newest.Named[*logv1.FloatingAddress](p.Records, op.Address) == nil)
-		p.may(text.FloatingHasPorts, newest.Any(p.Records, func(vm *logv1.VM) bool {
-			return publishes(vm, func(o *logv1.PortForward) bool { return o.Address == op.Address })
-		}))
+		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
+		p.must(text.FloatingNotFound, f == nil)
+		p.must(text.FloatingHasPorts, f.GetVerified() && p.hasPublisher(func(_ *logv1.VM, o ports) bool { return o.address == op.Address }))
 	}
 }
 
@@ -66,12 +70,14 @@ func (p *prediction) floating(address string) {
 	}))
 }
 
+func rangesOverlap(a, b string) bool {
+	x, _ := netip.ParsePrefix(a)
+	y, _ := netip.ParsePrefix(b)
+	return x.Overlaps(y)
+}
+
 func (p *prediction) overlapsNetwork(cidr string) bool {
-	wanted, _ := netip.ParsePrefix(cidr)
-	return newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
-		used, _ := netip.ParsePrefix(n.Spec.Cidr)
-		return used.Overlaps(wanted)
-	})
+	return newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool { return rangesOverlap(n.Spec.Cidr, cidr) })
 }
 
 // isAttached reports whether a VM other than except has a matching attachment.
@@ -81,12 +87,8 @@ func (p *prediction) isAttached(except *logv1.VM, matches func(*logv1.Attachment
 	})
 }
 
-func publishes(vm *logv1.VM, matches func(*logv1.PortForward) bool) bool {
-	return slices.ContainsFunc(vm.Spec.Networks, func(w *logv1.Interface) bool { return slices.ContainsFunc(w.Ports, matches) })
-}
-
 func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
-	p.may(text.ServiceIsPrivileged, p.cmd.Credential != nil && differs(spec.GetService(), vm.Spec.GetService()))
+	p.portRights(vm, spec)
 	for _, w := range spec.GetNetworks() {
 		if w.Network == vmspec.NoNetwork {
 			continue
@@ -106,37 +108,8 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.GetNetworks()))
 		rule(text.PortsOnBridge, len(w.Ports) > 0 && n.GetSpec().GetBridge() != "")
 		rule(text.PortsOnInternal, len(w.Ports) > 0 && n.GetSpec().GetInternal())
-		for _, port := range w.Ports {
-			p.port(vm, spec, port)
-		}
 	}
-}
-
-func (p *prediction) port(vm *logv1.VM, spec *logv1.VMSpec, port *logv1.PortForward) {
-	overlaps := func(first, count uint32) bool {
-		return first < port.HostPort+max(port.Count, 1) && port.HostPort < first+max(count, 1)
+	for _, wanted := range portsIn(spec) {
+		p.port(vm, spec, wanted)
 	}
-	p.may(text.PortIsPublished, !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
-		return o.Uid != vm.Uid && !o.Deallocated && !o.Deleting && publishes(o, func(o *logv1.PortForward) bool { return overlaps(o.HostPort, o.Count) })
-	}))
-	p.must(text.PortIsPublished, vm.Uid == "" && !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
-		return !o.Deallocated && !o.Deleting && (spec.Service == "" || spec.Service != o.Spec.Service) && publishes(o, func(o *logv1.PortForward) bool {
-			return overlaps(o.HostPort, o.Count) && vmspec.ProtocolOf(o) == vmspec.ProtocolOf(port) && (o.Address == port.Address || o.Address == "")
-		})
-	}))
-	p.may(text.PortIsAllowed, newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
-		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return overlaps(r.Port, r.Count) })
-	}))
-	p.may(text.PortIsPrivileged, p.cmd.Credential != nil && port.HostPort < p.Meta().Settings.GetUnprivilegedPortStart())
-	p.may(text.PortAddressUnknown, port.Address != "")
-	p.must(text.PortOfNode, vm.Uid == "" && p.hasNodePort(overlaps))
-	p.may(text.PortOfNode, p.hasNodePort(overlaps))
-}
-
-func (p *prediction) hasNodePort(overlaps func(first, count uint32) bool) bool {
-	return newest.Any(p.Records, func(n *logv1.Node) bool {
-		api, _ := strconv.Atoi(n.Address[strings.LastIndexByte(n.Address, ':')+1:])
-		tunnel := n.Host.GetNetwork().GetPort()
-		return !n.Lost && (api != 0 && overlaps(uint32(api), 1) || tunnel != 0 && overlaps(tunnel, 1))
-	})
 }

@@ -30,6 +30,7 @@ const (
 type prediction struct {
 	newest.Records
 	cmd      *logv1.Command
+	isStart  bool // the request gives a stopped VM its resources back
 	required []string
 	possible map[string]bool // by reason; false if the operation has this refusal, and its condition does not hold
 }
@@ -87,6 +88,15 @@ func (p *prediction) anyOp() {
 		p.may(text.UIDDiffers, c.IfUid != "")
 		p.may(text.RevisionDiffers, c.IfRevision != 0)
 	}
+}
+
+// isRestricted reports whether the caller is certainly not an admin.
+func (p *prediction) isRestricted() bool {
+	c := p.cmd.Credential
+	if c.GetToken() != "" {
+		return newest.Any(p.Records, func(t *logv1.Token) bool { return t.Hash == c.Token && t.Role != logv1.Role_ROLE_ADMIN })
+	}
+	return c.GetKey() != "" && newest.Any(p.Records, func(u *logv1.User) bool { return u.Key == c.Key && u.Role != logv1.Role_ROLE_ADMIN })
 }
 
 func (p *prediction) hasEnded(session uint64) bool {

@@ -48,6 +48,10 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.must(text.VolumeMoving, isArriving(v) && (op.Copies > 1 || v.Replication != nil))
 		p.must(text.CopiesNeedHosts, op.Copies > v.GetSpec().GetCopies() && p.lacksHosts(op.Copies))
 		p.may(text.CopiesUnsupported, op.Copies > 1 && p.isHeld(v))
+		p.must(text.CopiesUnsupported, op.Copies > 1 && newest.Any(p.Records, func(vm *logv1.VM) bool {
+			writes := func(h *logv1.VolumeHold) bool { return h.Uid == v.GetUid() && !h.ReadOnly }
+			return !vm.Deallocated && lacksCopies(vm.Spec) && slices.ContainsFunc(vm.Volumes, writes)
+		}))
 	case *logv1.DeleteVolumeOp:
 		v := p.Volume(op.Name)
 		p.must(text.VolumeNotFound, v == nil || differs(op.Uid, v.Uid))
@@ -98,6 +102,11 @@ func (p *prediction) isHeld(v *logv1.ClusterVolume) bool {
 
 func (p *prediction) lacksHosts(copies uint32) bool {
 	return copies > 1 && int(copies) > newest.Count(p.Records, func(n *logv1.Node) bool { return n.Host != nil })
+}
+
+// lacksCopies reports whether a spec requires a hypervisor that can't write a volume with copies.
+func lacksCopies(spec *logv1.VMSpec) bool {
+	return spec.GetHypervisor() != 0 && !vmspec.Supports(spec, vmspec.Copies)
 }
 
 func isLost(v *logv1.ClusterVolume) bool {

@@ -214,6 +214,7 @@ func (p *prediction) mounts(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		p.may(text.VolumeWritten, newest.Any(p.Records, func(o *logv1.VM) bool { return newest.Holds(o, v) && o.Migration.GetOther() != nil }))
 		p.may(text.Qcow2Unsupported, v.GetSpec().GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2)
 		p.may(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly)
+		rule(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && lacksCopies(spec))
 		p.may(text.VolumeMoving, isArriving(v))
 		if v.GetNodeId() != 0 && (v.Replication == nil || m.ReadOnly) {
 			hosts[v.NodeId] = true
@@ -245,6 +246,7 @@ func (p *prediction) start(vm *logv1.VM) {
 	for _, h := range vm.Volumes {
 		p.must(text.VolumeWritten, p.isTaken(p.Volume(h.Volume), started, h.ReadOnly))
 	}
+	p.isStart = true
 	p.interfaces(started, vm.Spec, p.may)
 	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
 		p.must(text.StartDoesNotFit, !p.hasFree(host, vm.Spec, nil))

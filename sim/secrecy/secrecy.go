@@ -32,6 +32,24 @@ func (ck *Checker) Load(s *cluster.State) {
 	for _, r := range cluster.Secrets(s) {
 		ck.values[r.Name] = r.Encrypted
 	}
+	s.VMs("", func(vm *logv1.VM) bool {
+		for _, g := range s.History(vm.Name) {
+			ck.addSpec(vm.Uid, g.SpecGeneration, g.Spec)
+		}
+		ck.addSpec(vm.Uid, vm.SpecGeneration, vm.Spec)
+		return true
+	})
+}
+
+// addSpec records a generation of a VM, and reports whether that or an earlier one has secrets.
+func (ck *Checker) addSpec(uid string, generation uint32, spec *logv1.VMSpec) bool {
+	if ck.specs[uid] == nil && len(spec.Secrets) > 0 {
+		ck.specs[uid] = map[uint32][]*logv1.SecretMount{}
+	}
+	if ck.specs[uid] != nil {
+		ck.specs[uid][generation] = spec.Secrets
+	}
+	return ck.specs[uid] != nil
 }
 
 // CheckEntry checks the newest entry. cmd is the client's command that the entry has accepted, or nil. CheckEntry
@@ -42,11 +60,8 @@ func (ck *Checker) CheckEntry(w *world.World, entry []cluster.Change, cmd *logv1
 	}
 	checked = ck.checkValues(w, entry, cmd)
 	for _, c := range w.Newest.ChangedVMs {
-		if vm := c.New; vm != nil && (len(vm.Spec.Secrets) > 0 || ck.specs[vm.Uid] != nil) {
-			if checked = true; ck.specs[vm.Uid] == nil {
-				ck.specs[vm.Uid] = map[uint32][]*logv1.SecretMount{}
-			}
-			ck.specs[vm.Uid][vm.SpecGeneration] = vm.Spec.Secrets
+		if vm := c.New; vm != nil && ck.addSpec(vm.Uid, vm.SpecGeneration, vm.Spec) {
+			checked = true
 		}
 	}
 	if !checked {

@@ -32,7 +32,7 @@ const (
 	awaitStable // up for the time of UpdateConfig.MonitorMs
 	awaitGone
 	awaitCopied
-	awaitVolumeGone // for at most deletionMs
+	awaitVolumeGone // for at most VolumeDeletionMs
 )
 
 type task struct {

@@ -194,7 +194,7 @@ func TestDownWaitsForDeletedVolumes(t *testing.T) {
 	step := r.Next(res)
 	for ; step.Request != nil; step = r.Next(res) {
 		if _, res.TimedOut = step.Request.(*blixardv1.GetVolumeRequest); res.TimedOut { // the host is down
-			polls, res.NowMs = polls+1, res.NowMs+deletionMs/3
+			polls, res.NowMs = polls+1, res.NowMs+VolumeDeletionMs/3
 		}
 	}
 	if polls != 4 || r.Failure != nil || !strings.Contains(fmt.Sprint(step.Events), "still being deleted") {

@@ -11,14 +11,15 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// VolumeDeletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
+const VolumeDeletionMs = 30_000
+
 const (
 	// defaultMonitorMs is how long a program without a health check must run before it counts as up.
 	defaultMonitorMs = 3000
 	// headStartMs limits the wait for a dependency that only has to start. The dependency may need the waiting service.
 	headStartMs = 15_000
-	// deletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
-	deletionMs = 30_000
-	pollMs     = 200
+	pollMs      = 200
 )
 
 // Step is what the caller does next: report the events, wait for PauseMs, and send the request.
@@ -232,7 +233,7 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 // judgeDeletion reports whether the wait for a deleted volume has ended.
 func (r *Rollout) judgeDeletion(volume string, res Result) bool {
 	r.deletedMs = cmp.Or(r.deletedMs, &res.NowMs)
-	isLate := res.TimedOut && res.NowMs-*r.deletedMs >= deletionMs
+	isLate := res.TimedOut && res.NowMs-*r.deletedMs >= VolumeDeletionMs
 	if isLate {
 		r.events = append(r.events, Event{VM: volume, Text: "is still being deleted; 'blixard volume get " + volume + "' shows why.", Problem: true})
 	}

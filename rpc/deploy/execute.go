@@ -61,7 +61,9 @@ func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.R
 			}
 		case *blixardv1.GetVolumeRequest:
 			_, err := api.Volume.GetVolume(stepCtx, req)
-			res = rollout.Result{TimedOut: connect.CodeOf(err) != connect.CodeNotFound}
+			if res = (rollout.Result{TimedOut: connect.CodeOf(err) != connect.CodeNotFound}); res.TimedOut && stepCtx.Err() != nil {
+				res.Err = fmt.Errorf("volume %s: %w: %w", req.Name, context.Cause(stepCtx), stepCtx.Err())
+			}
 		case *blixardv1.PrefetchImageRequest:
 			res = rollout.Result{Err: prefetch(stepCtx, api, req, o)}
 		case *blixardv1.StreamVMLogsRequest:

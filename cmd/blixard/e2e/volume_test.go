@@ -110,12 +110,9 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	if !strings.Contains(r, "Deleted, unless another VM uses it") {
 		t.Error(r)
 	}
-	c.Eventually(30*time.Second, "only the volume that it has read is there", func() error {
-		if r := c.Must("volume", "list", "-o", "name"); strings.TrimSpace(r) != "data" {
-			return fmt.Errorf("%s", r)
-		}
-		return nil
-	})
+	if left := strings.TrimSpace(c.Must("volume", "list", "-o", "name")); left != "data" {
+		t.Errorf("only the volume that it has read should be left: %s", left)
+	}
 	c.Must("volume", "delete", "-y", "data")
 	c.Eventually(30*time.Second, "both volumes are gone", func() error {
 		left, _ := filepath.Glob(filepath.Join(host.DataDir, "host", "volumes", "*"))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -14,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/rollout"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -66,14 +68,36 @@ func (c *deleteCmd) Run(s *session.Session) error {
 		if err != nil {
 			return nil, err
 		}
-		w := s.VMWait("delete", r, session.VMDeleted)
-		return w.Change(func(complete bool) output.Result {
+		change := s.VMWait("delete", r, session.VMDeleted).Change(func(complete bool) output.Result {
 			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r, c.Volumes)}
 			}
 			return vmview.Result(r, len(c.Names) > 1)
-		}), nil
+		})
+		if c.Volumes && s.Flags.Wait {
+			change.Finish = func() error { return awaitVolumeDeletions(s, r) }
+		}
+		return change, nil
 	})
+}
+
+// awaitVolumeDeletions waits until the names of the volumes that were deleted with a VM are free. A host that is down delays that.
+func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) error {
+	end := time.Now().Add(rollout.VolumeDeletionMs * time.Millisecond)
+	for _, h := range vm.GetStatus().GetVolumes() {
+		for ; ; time.Sleep(20 * time.Millisecond) {
+			v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: h.Volume})
+			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+				return err
+			} else if v.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+				break
+			} else if time.Now().After(end) {
+				fmt.Fprintf(s.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", h.Volume)
+				break
+			}
+		}
+	}
+	return nil
 }
 
 // deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.

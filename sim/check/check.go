@@ -145,7 +145,7 @@ func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergenc
 // FitsNowhere reports whether no host has the data and the resources for a VM, in the leader's state.
 func (c *Checkers) FitsNowhere(name string) bool {
 	v := c.w.View()
-	return v != nil && c.w.fitsNowhere(v, v.VM(name), true)
+	return v != nil && v.VM(name) != nil && c.w.fitsNowhere(v, v.VM(name), true)
 }
 
 // LeaseRecoveryLimit returns how long a connected host may be without a lease.

@@ -88,7 +88,7 @@ func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
 		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name ||
 			cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
 			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
-				ck.checkOthers(w, vm)
+				ck.checkOthers(w, vm, cmd)
 			}
 			ck.restarts[vm.Uid], ck.restartedBy[vm.Uid] = startOf(vm), session
 		}
@@ -106,9 +106,12 @@ func isHealthy(vm *logv1.VM) bool {
 	return vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Health == logv1.HealthState_HEALTH_STATE_HEALTHY
 }
 
-// checkOthers checks the replicas beside one that is restarted. The source may allow several restarts at a time.
-func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM) {
+// checkOthers checks the replicas beside one that is restarted. The source may allow several restarts at a time, except for rollbacks.
+func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.Command) {
 	allowed := max(ck.sources[ck.session].Update.Parallelism, 1) - 1
+	if cmd.GetRollbackVm() != nil {
+		allowed = 0
+	}
 	for _, other := range world.SortedValues(w.Newest.VMs) {
 		if _, waits := ck.restarts[other.Uid]; !waits || other.Uid == vm.Uid || other.Deleting || ck.isSurplus(other) {
 			continue
@@ -187,9 +190,10 @@ func (d *Deploy) checkResult(view *cluster.State) {
 		return
 	}
 	if d.Failure != nil {
+		isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
 		for _, c := range d.plan.Changes() {
 			vm, wasGood := view.VM(c.Name), c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
-			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !d.Update.NoRollback {
+			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !isPaused {
 				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.session, vm.Name)
 			}
 		}

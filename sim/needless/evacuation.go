@@ -21,6 +21,9 @@ func checkEvacuation(w *world.World, s *cluster.State) {
 			slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool { return o.Placement.GetLeaving() }) { // those VMs have the first claim
 			continue
 		}
+		if slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return len(o.Host.GetNetwork().GetUnreachablePeers()) > 0 }) {
+			return // the new VM would count the old one among the VMs that it can reach
+		}
 		fork := s.Freeze()
 		fork.Apply(n.Index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.CreateVMOp{Name: "twin", Spec: vm.Spec}).Command)
 		if p := fork.VM("twin").GetPlacement(); p != nil && p.NodeId != vm.Placement.NodeId {

@@ -89,9 +89,11 @@ func (p *prediction) port(vm *logv1.VM, spec *logv1.VMSpec, wanted ports) {
 	if p.isStart || !slices.Contains(portsIn(vm.Spec), wanted) {
 		rule = p.must
 	}
-	rule(text.PortIsPublished, !vm.Deallocated && p.hasPublisher(func(o *logv1.VM, r ports) bool {
+	isTaken := !vm.Deallocated && p.hasPublisher(func(o *logv1.VM, r ports) bool {
 		return o.Uid != vm.Uid && (spec.Service == "" || spec.Service != o.Spec.Service) && r.overlaps(wanted)
-	}))
+	})
+	p.may(text.PortIsPublished, isTaken)
+	rule(text.PortIsPublished, isTaken && (p.isStart || !p.VM(vm.Name).GetDeallocated())) // an update seldom starts a VM that has finished
 	rule(text.PortIsAllowed, newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
 		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return portsOf(r).overlaps(wanted) })
 	}))

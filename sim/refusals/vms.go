@@ -213,7 +213,7 @@ func (p *prediction) mounts(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		rule(text.VolumeWritten, p.isTaken(v, vm, m.ReadOnly))
 		p.may(text.VolumeWritten, newest.Any(p.Records, func(o *logv1.VM) bool { return newest.Holds(o, v) && o.Migration.GetOther() != nil }))
 		p.may(text.Qcow2Unsupported, v.GetSpec().GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2)
-		p.may(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly)
+		p.may(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && (spec.GetImage() == nil || !vmspec.Supports(spec, vmspec.Copies)))
 		rule(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && lacksCopies(spec))
 		p.may(text.VolumeMoving, isArriving(v))
 		if v.GetNodeId() != 0 && (v.Replication == nil || m.ReadOnly) {

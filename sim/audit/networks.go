@@ -43,7 +43,7 @@ func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
 	return chance.Pick(r, ops...)
 }
 
-// tryLateStart takes a port or its address away from a stopped VM, and then starts the VM. It reports whether the state has such a VM.
+// tryLateStart takes a port or its address away from a stopped VM, and then starts the VM. The result is false without such a VM.
 func tryLateStart(w Site, r *rand.Rand, s *cluster.State) bool {
 	vm := pickVM(r, s, func(vm *logv1.VM) bool { return vm.Deallocated && len(forwardsOf(vm)) > 0 })
 	if vm == nil {

@@ -40,7 +40,7 @@ type Source struct {
 	Entangled bool
 }
 
-// DrawSource returns a random source. Its services work unless mayBreak is set.
+// DrawSource returns a random source, whose services work unless mayBreak is set.
 func DrawSource(r *rand.Rand, mayBreak bool) Source {
 	newest := BrokenVersion - 1
 	if mayBreak {

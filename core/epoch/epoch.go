@@ -49,7 +49,8 @@ type Previous struct {
 //	another machine             after the long window      after a confirmation; the only voter: after the long window
 //	confirmed to be off         accepted                   accepted
 //
-// A shutdown counts only if neither boot has an identity.
+// A shutdown counts only if neither boot has an identity. Another machine that has run beside the previous boot always needs
+// a confirmation, because its disks lack the later writes.
 // The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
 // this one can't control, and a plain reboot must succeed.
 func (p Previous) Refusal(boot string, machine []string) string {
@@ -66,6 +67,8 @@ func (p Previous) Refusal(boot string, machine []string) string {
 	long, none := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG], p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
 	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
 	switch {
+	case another && HasEvent(p.Node, Cloned, boot):
+		return text.CopyIsOutdated.With(p.Node.Name)
 	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, Cloned, boot): // the disks of a copy may be outdated
 		return ""
 	case none != "" && !p.OnlyVoter:

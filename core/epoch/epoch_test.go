@@ -57,6 +57,19 @@ func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
 	}
 }
 
+// Seed 1327474: the copy of a host got the leases after a fence, and started a VM with old data.
+func TestCopyBesideItsOriginalNeedsConfirmation(t *testing.T) {
+	h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_FENCED_LONG, Facts: &logv1.HostFacts{MachineIds: []string{"dmi:original"}},
+		RefusedBoots: []string{Cloned + " copy"}}
+	p, other := Previous{Node: &logv1.Node{Host: h}}, []string{"dmi:other"}
+	if p.Refusal("copy", other) == "" || p.Refusal("moved disk", other) != "" {
+		t.Error("only the boot that has run beside the original must be refused")
+	}
+	if h.EpochState = logv1.EpochState_EPOCH_STATE_OFF; p.Refusal("copy", other) != "" {
+		t.Error("the confirmation has no effect")
+	}
+}
+
 func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
 	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{

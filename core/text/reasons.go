@@ -18,6 +18,9 @@ var (
 	ConfirmOffEndsWait    = define("ConfirmOffEndsWait", "if its machine is off, 'blixard node confirm-off %[1]s' ends the wait", "")
 	ConfirmOffGivesLeases = define("ConfirmOffGivesLeases",
 		"if the earlier machine was switched off or rebooted, 'blixard node confirm-off %[1]s' gives the host leases at once", "")
+	CopyIsOutdated = define("CopyIsOutdated",
+		"this machine has run beside the earlier one, so it is a copy whose disks may be outdated; "+
+			"switch it off, or accept its data with 'blixard node confirm-off %[1]s' when the earlier machine is off", "")
 	ConfirmedOff = define("ConfirmedOff", "%[1]s; an operator has confirmed that its machine is off, which takes effect in a few seconds", "")
 	CopyByBackup = define("CopyByBackup",
 		"'blixard vm backup %[1]s FILE' and 'blixard vm restore FILE --host NODE' copy it to another host, with its disks", "")

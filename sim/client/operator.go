@@ -208,11 +208,14 @@ func (p *Pool) confirmRefusedBoots() {
 }
 
 // needsConfirmation reports whether an operator confirms that a node is off. A frugal one does so only if the node
-// has a VM that no lease ends (docs/cluster.md). If the cluster waits for any other confirmation, it does not converge.
+// has a VM that no lease ends, or if its machine has run beside another one (docs/cluster.md). If the cluster waits for
+// any other confirmation, it does not converge.
 func (p *Pool) needsConfirmation(node uint64) bool {
 	n := &p.w.Newest
-	isContained := n.Nodes[node].GetHost().GetFacts().GetHoldsForks()
-	return !p.Workload.Frugal || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
+	h := n.Nodes[node].GetHost()
+	isContained := h.GetFacts().GetHoldsForks()
+	isCopy := len(h.GetRefusedMachineIds()) > 0 && epoch.HasEvent(n.Nodes[node], epoch.Cloned, h.RefusedBoot)
+	return !p.Workload.Frugal || isCopy || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
 		at := records.PlacementOn(vm, node)
 		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetImage() == nil)
 	})

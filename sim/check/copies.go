@@ -14,21 +14,21 @@ import (
 //
 // The checker also checks that no instance is forked twice.
 type copiesChecker struct {
-	forks map[shim.Instance]bool
+	forks map[shim.Instance]uint64 // the generation of the host: an old one may delete a VM, and its attempts, that the backup has
 }
 
 func (ck *copiesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.forks = map[shim.Instance]bool{} })
+	eachGeneration(w, func() { ck.forks = map[shim.Instance]uint64{} })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.checkSingleCopy(w, e.Guest) })
 }
 
 func (ck *copiesChecker) onGuestStart(w *env, g *world.Guest) {
 	ck.checkSingleCopy(w, g)
-	if ck.forks[g.Instance] {
+	if generation, ok := ck.forks[g.Instance]; ok && generation == g.Machine.Generation {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", g.Machine.Name, g.Instance)
 	}
-	ck.forks[g.Instance] = true
+	ck.forks[g.Instance] = g.Machine.Generation
 	if d := g.Dir.Shim; d != nil && d.Timer == 0 && d.Logic.Path != "" {
 		w.FailRun("no fork before the timer stands", "%s: %s", g.Machine.Name, g.Instance)
 	}

@@ -219,7 +219,8 @@ func Mismatches(w *world.World, m *world.Machine) (why []string) {
 				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}", m.Name, vm.Spec.Service, chosen, vm.Name, a.Address, vm.Status))
 			}
 		}
-		if of := w.Newest.VMs[vm.StandInFor]; vm.StandInFor != "" && (of == nil || isHealthy(&w.Newest, of) && !w.Newest.Nodes[of.Placement.NodeId].Cordoned) {
+		standsIn, of := vm.StandInFor != "" && !vm.Deleting, w.Newest.VMs[vm.StandInFor] // the checker "convergence" judges deletions
+		if standsIn && (of == nil || isHealthy(&w.Newest, of) && !w.Newest.Nodes[of.Placement.NodeId].Cordoned) {
 			why = append(why, vm.Name+" still stands in for "+vm.StandInFor)
 		}
 	}

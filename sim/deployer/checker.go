@@ -200,6 +200,12 @@ func (d *Deploy) checkResult(view *cluster.State) {
 		return
 	}
 	again, err := d.Plan(view)
+	if d.Options.Rollback && err != nil && !slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
+		return c.Before.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED
+	}) {
+		d.checkRefusal(view, err) // the rollback has only waited for earlier deletions
+		return
+	}
 	if err != nil || len(again.Setup) > 0 || slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
 		return c.Create || c.Delete || c.Pending || c.Update && len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes) // new hosts change the defaults
 	}) {

@@ -118,13 +118,13 @@ func SlowNetwork(c *Config) {
 	c.Mix.Drop, c.Mix.Duplicate, c.Mix.Late, c.Mix.Lateness = 0, 0.2, 0.3, 5*time.Second
 }
 
-// VeryLossyNetwork drops 40% of the messages, which exposes missing retries. The cluster is small, or its
-// hosts would never all have a lease at once.
+// VeryLossyNetwork drops 40% of the messages, which exposes missing retries. The cluster is small and its
+// fences are short, or its hosts would never all have a lease at once.
 func VeryLossyNetwork(c *Config) {
 	LossyNetwork(c)
 	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
 	QuickConvergence(c)
-	c.Mix.Drop = 0.4
+	c.Mix.Drop, c.Settings.KillMs = 0.4, min(c.Settings.KillMs, 5000)
 }
 
 // GuestExits has VMs end by themselves.

@@ -409,7 +409,10 @@ func (w *env) restartInBackoff(vm *logv1.VM) {
 	w.expect(failuresHandled, roundTrips, "the crash of "+vm.Name+" is not shown", func() bool {
 		return status().GetLastFailure().GetAttempt() == crashed.Attempt
 	})
-	w.clients.Do(&client.Operation{Verb: client.Restart, Name: vm.Name})
+	hasFinished := newest.HasUsedAllRestarts(w.Newest.VMs[vm.Name])
+	if op := w.clients.Do(&client.Operation{Verb: client.Restart, Name: vm.Name}); op.Error != nil && hasFinished {
+		return // another VM has taken its resources (docs/vms.md); the checker "refusals" judges that
+	}
 	w.expect(ordersArrive, roundTrips, "the restart of "+vm.Name+" has not ended its backoff", func() bool {
 		return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > crashed.Attempt
 	})

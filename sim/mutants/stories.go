@@ -98,9 +98,9 @@ func wallClockBack(s *sim.Story) {
 func oldLeaderReads(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	old := s.Leader()
-	s.Inject(fault.Isolate{Node: old.Number(), For: 20 * time.Second})
-	s.Inject(fault.Pause{Node: old.Number(), For: 8 * time.Second})
-	goesOn := s.Elapsed() + 8*time.Second
+	s.Inject(fault.Isolate{Node: old.Number(), For: 42 * time.Second})
+	s.Inject(fault.Pause{Node: old.Number(), For: 30 * time.Second}) // a request may first try the old leader
+	goesOn := s.Elapsed() + 30*time.Second
 	s.Until("another leader", 6*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	s.MustDo(client.Delete, "a", nil)
 	s.MustDo(client.Create, "b", sim.ReplaceVM())

@@ -39,6 +39,9 @@ func (m *Machine) RunLater(after int64, f func()) {
 
 // RunFor lets time pass.
 func (w *World) RunFor(d time.Duration) {
+	if d < 0 {
+		panic("sim: time would run backwards")
+	}
 	w.RunUntil(d, func() bool { return false })
 }
 

@@ -208,8 +208,8 @@ func (p *Pool) confirmRefusedBoots() {
 }
 
 // needsConfirmation reports whether an operator confirms that a node is off. A frugal one does so only if the node
-// has a VM that no lease ends, or if its machine has run beside another one (docs/cluster.md). If the cluster waits for
-// any other confirmation, it does not converge.
+// has a VM that no lease ends, or is a known copy (docs/cluster.md). If the cluster waits for any other confirmation,
+// it does not converge.
 func (p *Pool) needsConfirmation(node uint64) bool {
 	n := &p.w.Newest
 	h := n.Nodes[node].GetHost()

@@ -191,7 +191,10 @@ func TestReportedBatchesSurvivePowerCut(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = d.Close() // fails, because nothing can be written
-		if err := errors.Join(unix.Unmount(dir, 0), mount()); err != nil {
+		// The mount namespace of another test may keep the stopped filesystem. A mount of the same file would then get that one.
+		old := file
+		file += "+"
+		if err := errors.Join(unix.Unmount(dir, 0), exec.Command("cp", old, file).Run(), mount()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -1,6 +1,8 @@
 package check
 
 import (
+	"maps"
+
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -12,23 +14,29 @@ import (
 // The count can rise only at a fork, a takeover, or a resume after a failed migration, so it is
 // checked then.
 //
-// The checker also checks that no instance is forked twice.
+// The checker also checks that no instance is forked twice. A restore brings back VMs that were deleted after the backup.
+// If a host has removed such a VM on the order of the lost cluster, its attempts begin anew.
 type copiesChecker struct {
-	forks map[shim.Instance]uint64 // the generation of the host: an old one may delete a VM, and its attempts, that the backup has
+	forks map[shim.Instance]bool
 }
 
 func (ck *copiesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.forks = map[shim.Instance]uint64{} })
+	eachGeneration(w, func() { ck.forks = map[shim.Instance]bool{} })
+	on(w, func(e world.DirRemoved) {
+		if e.Machine.Generation < w.Generation {
+			maps.DeleteFunc(ck.forks, func(i shim.Instance, _ bool) bool { return i.UID == e.Dir.UID })
+		}
+	})
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.checkSingleCopy(w, e.Guest) })
 }
 
 func (ck *copiesChecker) onGuestStart(w *env, g *world.Guest) {
 	ck.checkSingleCopy(w, g)
-	if generation, ok := ck.forks[g.Instance]; ok && generation == g.Machine.Generation {
+	if ck.forks[g.Instance] {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", g.Machine.Name, g.Instance)
 	}
-	ck.forks[g.Instance] = g.Machine.Generation
+	ck.forks[g.Instance] = true
 	if d := g.Dir.Shim; d != nil && d.Timer == 0 && d.Logic.Path != "" {
 		w.FailRun("no fork before the timer stands", "%s: %s", g.Machine.Name, g.Instance)
 	}

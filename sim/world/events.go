@@ -188,6 +188,11 @@ type (
 	TimerExpired struct{ Shim *Shim }
 	// ExitRecorded has the directory to which a shim has written an exit.
 	ExitRecorded struct{ Dir *Dir }
+	// DirRemoved has the directory of a VM that its host has removed, with the count of its attempts.
+	DirRemoved struct {
+		Machine *Machine
+		Dir     *Dir
+	}
 	// RootsChanged has a machine whose guests or Nix store have changed.
 	RootsChanged struct{ Machine *Machine }
 	// GuestStarted has a guest that begins to run: after its fork, its template or a takeover.
@@ -312,6 +317,7 @@ func (PageDeleting) isEvent()       {}
 func (ShimStepping) isEvent()       {}
 func (TimerExpired) isEvent()       {}
 func (ExitRecorded) isEvent()       {}
+func (DirRemoved) isEvent()         {}
 func (RootsChanged) isEvent()       {}
 func (GuestStarted) isEvent()       {}
 func (GuestResumed) isEvent()       {}

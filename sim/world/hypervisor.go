@@ -256,6 +256,7 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 		default:
 			m.disposeDisks(dir, a.Disposal)
 			m.Dirs.Delete(o.uid)
+			Emit(w, DirRemoved{m, dir})
 			m.Nix.SetRoots(o.uid)
 			w.TraceText(m, "files of VM "+o.uid+" are removed")
 			d.finishAction(o.uid, a.ID, m.maybeLoseReply())

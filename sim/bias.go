@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 // A bias makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
@@ -30,7 +29,7 @@ var biases = []bias{
 	{10, snapshotFailures}, {7, Backups}, {4, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting}, {2, orderCrashes}, {2, clones},
 }
 
-// drawBias gives three of four seeds a bias.
+// drawBias gives eleven of twelve seeds a bias.
 func drawBias(c *Config) {
 	all := 0
 	for _, t := range biases {
@@ -269,7 +268,7 @@ func snapshotFailures(c *Config) {
 	c.useImageVMs()
 	r := chance.Stream(c.Seed, "saving")
 	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.8, 0.4, 0, time.Second
-	c.enablePoints(r, 2, true, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
+	c.enablePoints(r, 1, r.IntN(2) == 0, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
 }
 
 // Backups downloads and uploads snapshots, with broken transfers and crashes at their end.
@@ -278,10 +277,9 @@ func Backups(c *Config) {
 	r := chance.Stream(c.Seed, "backing up")
 	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
-	c.enablePoints(r, 2, true, slices.Concat(crashpoint.Uploaded.Names(), crashpoint.Action[vmm.Snapshot].Names())...)
-	c.Mix.Points[crashpoint.SnapshotAdded.Before], c.Mix.Points[crashpoint.SnapshotAdded.After] = true, true // few come that far
-	if r.IntN(2) == 0 {
-		c.Mix.Points[crashpoint.Uploaded.After] = false
+	c.enablePoints(r, 4, true, crashpoint.Action[vmm.Snapshot].Names()...)
+	for _, name := range slices.Concat(crashpoint.Uploaded.Names(), crashpoint.SnapshotAdded.Names()) { // few come that far
+		c.Mix.Points[name] = r.IntN(2) == 0
 	}
 }
 
@@ -305,6 +303,7 @@ func Voting(c *Config) {
 	c.Mix.Every, c.Mix.Longest = 4*time.Second, 45*time.Second
 	c.Mix.Weights = map[string]int{
 		"Substitute": 6, "Demoted": 3, "Promoted": 3, "Leave": 1, "Crash": 2, "PowerLoss": 1, "Isolate": 2, "OneWay": 1, "DiskStall": 1, "Traitor": 1,
+		"Reproposal": 4,
 	}
 }
 
@@ -397,15 +396,13 @@ func Copies(c *Config) {
 	}
 }
 
-// shimCrashes crashes shims at some of their crash points.
+// shimCrashes crashes a shim once at each crash point.
 func shimCrashes(c *Config) {
-	r := chance.Stream(c.Seed, "shims")
 	var names []string
 	for _, k := range slices.Sorted(maps.Keys(crashpoint.Shim)) {
 		names = append(names, crashpoint.Shim[k].Names()...)
 	}
-	c.enablePoints(r, 3, false, names...)
-	c.Mix.Points[crashpoint.Shim[shim.Signal].After] = false // few come that far
+	c.enablePoints(chance.Stream(c.Seed, "shims"), 1, false, names...)
 }
 
 // orderCrashes crashes a daemon once at each point around the orders for a VM.
@@ -429,11 +426,12 @@ func orphans(c *Config) {
 	c.Mix.Weights, c.Mix.Every = map[string]int{"ShimKill": 4, "Crash": 1}, 3*time.Second
 }
 
-// Ballooning changes the memory of running VMs.
+// Ballooning changes the memory and the leases of running VMs.
 func Ballooning(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Updates, c.Mix.Snapshots, c.Mix.Migrations, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
-	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, crashpoint.Action[vmm.Balloon].Names()...)
+	points := slices.Concat(crashpoint.Action[vmm.Balloon].Names(), crashpoint.Action[vmm.Rebind].Names())
+	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, points...)
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a bias.

@@ -64,7 +64,7 @@ func (m *Mix) restrictTo(names []string) {
 	}
 }
 
-// Swarm draws the cluster size, the settings and the fault rates from the seed. Three of four seeds
+// Swarm draws the cluster size, the settings and the fault rates from the seed. Most seeds
 // also get a bias.
 func Swarm(seed uint64) Config {
 	c := Config{Seed: seed, Profile: "swarm"}

@@ -598,3 +598,32 @@ func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
 	sc.editVM("db", fields{"Placement.NodeId": s.ant})
 	wantEqual(t, isOpenByOther(s.State, v, &logv1.VM{Uid: "waiting"}), true)
 }
+
+// Seed 1334087: a lost host without a file of the volume took the place of a copy.
+func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
+	for _, isCopiedBefore := range []bool{false, true} {
+		s := newCopyFixture(t)
+		s.accept(&logv1.CreateVolumeOp{Name: "plain", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
+		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+		if s.runHosts(); isCopiedBefore {
+			s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
+			s.runHosts()
+		}
+		s.fenceHost(s.dog, false)
+		s.runHosts()
+		s.setNextTime(s.meta.LoggedTime + 601e9)
+		spec := specWithDisks()
+		s.accept(&logv1.CreateVMOp{Name: "web", Spec: spec, Stopped: true})
+		spec = clone(spec)
+		spec.Volumes = []*logv1.VolumeMount{{Volume: "mirrored"}, {Volume: "plain"}}
+		s.accept(updateCmd("web", spec))
+		s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
+		s.runHosts()
+		wantEqual(t, len(copies.InSet(s.Volume("mirrored"))), 3)
+
+		s.bootHost(s.dog)
+		s.runHosts()
+		wantEqual(t, s.Volume("mirrored").NodeId, s.dog)
+		wantEqual(t, len(copies.InSet(s.Volume("mirrored"))), 3)
+	}
+}

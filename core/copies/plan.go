@@ -65,14 +65,22 @@ func responds(n *logv1.Node) bool {
 }
 
 // IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
-func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
+// writer is the result of Writer for the volume.
+func (s Site) IsAtRest(v *logv1.ClusterVolume, writer *logv1.VM) bool {
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	r := v.Replication
 	return r == nil || v.Deleting || !r.Searching && !r.Restoring && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
-		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY &&
+		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY && !s.isApart(v, writer) &&
 		!slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 			return !c.Mirror.GetInSync() || c.Mirror.Retiring || c.Mirror.AbsentSince != 0 || c.Mirror.Error != "" || !isSteady(c.NodeId)
 		})
+}
+
+// isApart reports whether a VM, or other data of it, is on another host than the writer of its volume. The VM may be nil.
+func (s Site) isApart(v *logv1.ClusterVolume, vm *logv1.VM) bool {
+	isOther := func(id uint64) bool { return id != 0 && id != v.NodeId }
+	return vm != nil && (isOther(cmp.Or(vm.Placement.GetNodeId(), Anchor(vm))) ||
+		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }))
 }
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
@@ -189,7 +197,14 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 }
 
 // mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
+// A fenced host does not take the place of a copy that it lacks, or that is absent for too long.
 func (s Site) mainHost(g Group, edits []*Edit) uint64 {
+	if s.Node(g.Host).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE && !slices.ContainsFunc(edits, func(e *Edit) bool {
+		m := On(e.Volume, g.Host).GetMirror()
+		return e.Volume.NodeId == g.Host || m != nil && !s.isAbsentTooLong(m)
+	}) {
+		g.Host = 0
+	}
 	var member uint64
 	for _, e := range edits {
 		n := s.Node(e.Volume.NodeId)
@@ -254,11 +269,15 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 		case c.GetMirror() == nil:
 			missing += reserve.VolumeMiB(e.Volume)
 		case c.Mirror.Error == "" && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE: // the VMs of a lost host get the free space first
-		case c.GetMirror().GetAbsentSince() != 0 && s.Now >= c.Mirror.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6:
+		case s.isAbsentTooLong(c.Mirror):
 			return false
 		}
 	}
 	return missing <= s.freeMiB(n)
+}
+
+func (s Site) isAbsentTooLong(m *logv1.Mirror) bool {
+	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6
 }
 
 // chooseNewHost returns the emptiest candidate in a zone that none of hosts is in, or else the emptiest one, or 0.

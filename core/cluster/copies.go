@@ -84,7 +84,7 @@ func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 	site, op := copySite(s), &logv1.RepairCopiesOp{}
 	site.Now, site.Index = now, site.Index+1
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
-		if v := s.Volume(name); !site.IsAtRest(v, copies.Writer(v, s.VolumeUses(v.Uid))) {
+		if v := s.Volume(name); !site.IsAtRest(v, s.VolumeUses(v.Uid)) {
 			if g, _ := groupOf(s, v); slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
 				op.Volumes = append(op.Volumes, name)
 			}

@@ -601,21 +601,26 @@ func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
 
 // Seed 1334087: a lost host without a file of the volume took the place of a copy.
 func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
-	for _, isCopiedBefore := range []bool{false, true} {
+	for _, c := range []struct {
+		otherCopies    uint32
+		isCopiedBefore bool
+	}{{0, false}, {0, true}, {2, false}} {
 		s := newCopyFixture(t)
-		s.accept(&logv1.CreateVolumeOp{Name: "plain", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
+		s.accept(&logv1.CreateVolumeOp{Name: "other", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
-		if s.runHosts(); isCopiedBefore {
+		if s.runHosts(); c.isCopiedBefore {
 			s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 			s.runHosts()
 		}
-		s.fenceHost(s.dog, false)
+		if s.fenceHost(s.dog, false); c.otherCopies > 0 { // too late: only dog has the data
+			s.accept(&logv1.SetCopiesOp{Name: "other", Copies: c.otherCopies})
+		}
 		s.runHosts()
 		s.setNextTime(s.meta.LoggedTime + 601e9)
 		spec := specWithDisks()
 		s.accept(&logv1.CreateVMOp{Name: "web", Spec: spec, Stopped: true})
 		spec = clone(spec)
-		spec.Volumes = []*logv1.VolumeMount{{Volume: "mirrored"}, {Volume: "plain"}}
+		spec.Volumes = []*logv1.VolumeMount{{Volume: "mirrored"}, {Volume: "other"}}
 		s.accept(updateCmd("web", spec))
 		s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 		s.runHosts()
@@ -623,7 +628,7 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 
 		s.bootHost(s.dog)
 		s.runHosts()
-		wantEqual(t, s.Volume("mirrored").NodeId, s.dog)
+		wantEqual(t, s.Volume("mirrored").NodeId, s.Volume("other").NodeId)
 		wantEqual(t, len(copies.InSet(s.Volume("mirrored"))), 3)
 	}
 }

@@ -65,22 +65,27 @@ func responds(n *logv1.Node) bool {
 }
 
 // IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
-// writer is the result of Writer for the volume.
-func (s Site) IsAtRest(v *logv1.ClusterVolume, writer *logv1.VM) bool {
+// users is the argument of Writer.
+func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	r := v.Replication
 	return r == nil || v.Deleting || !r.Searching && !r.Restoring && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
-		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY && !s.isApart(v, writer) &&
+		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY && !s.isApart(v, users) &&
 		!slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 			return !c.Mirror.GetInSync() || c.Mirror.Retiring || c.Mirror.AbsentSince != 0 || c.Mirror.Error != "" || !isSteady(c.NodeId)
 		})
 }
 
-// isApart reports whether a VM, or other data of it, is on another host than the writer of its volume. The VM may be nil.
-func (s Site) isApart(v *logv1.ClusterVolume, vm *logv1.VM) bool {
+// isApart reports whether a user of a volume, or other data of that VM, is on another host than the volume's writer.
+func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	isOther := func(id uint64) bool { return id != 0 && id != v.NodeId }
-	return vm != nil && (isOther(cmp.Or(vm.Placement.GetNodeId(), Anchor(vm))) ||
-		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }))
+	for vm := range users {
+		if isOther(cmp.Or(vm.Placement.GetNodeId(), Anchor(vm))) ||
+			slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
@@ -126,7 +131,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	hosts := s.chooseHosts(g, bound)
 	needed := neededHosts(bound, hosts)
 	for _, e := range bound {
-		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target, needed)
+		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
 	}
 	return edits
 }
@@ -197,14 +202,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 }
 
 // mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
-// A fenced host does not take the place of a copy that it lacks, or that is absent for too long.
 func (s Site) mainHost(g Group, edits []*Edit) uint64 {
-	if s.Node(g.Host).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE && !slices.ContainsFunc(edits, func(e *Edit) bool {
-		m := On(e.Volume, g.Host).GetMirror()
-		return e.Volume.NodeId == g.Host || m != nil && !s.isAbsentTooLong(m)
-	}) {
-		g.Host = 0
-	}
 	var member uint64
 	for _, e := range edits {
 		n := s.Node(e.Volume.NodeId)
@@ -223,12 +221,12 @@ func (s Site) mainHost(g Group, edits []*Edit) uint64 {
 
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
 func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
-	hosts, wanted := []uint64{s.mainHost(g, edits)}, 0
+	hosts := []uint64{s.mainHost(g, edits)}
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {
 		v := e.Volume
-		wanted, existing = max(wanted, Wanted(v)), append(existing, v.NodeId)
+		existing = append(existing, v.NodeId)
 		if score[v.NodeId] += 2; g.mayOpen(v) { // such a writer can't be retired, so it outranks each host with only mirrors
 			score[v.NodeId] += 2 * len(edits)
 		}
@@ -242,12 +240,13 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 		}
 	}
 	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
+	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
 	for _, id := range slices.Compact(existing) {
-		if n := s.Node(id); len(hosts) < wanted && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(edits, n, len(hosts)) {
+		if n := s.Node(id); slices.ContainsFunc(edits, isShort) && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
 			hosts = append(hosts, id)
 		}
 	}
-	for len(hosts) < wanted {
+	for slices.ContainsFunc(edits, isShort) {
 		id := s.chooseNewHost(g, edits, hosts, existing)
 		if id == 0 {
 			break
@@ -257,13 +256,27 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	return hosts
 }
 
+// hostsFor returns the best hosts of a group, as many as one of its volumes wants. A fenced host does not take the place of a copy
+// that it lacks, or that is absent for too long.
+func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
+	hosts = slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool {
+		m := On(v, id).GetMirror()
+		return id != v.NodeId && s.Node(id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE && (m == nil || s.isAbsentTooLong(m))
+	})
+	return hosts[:min(len(hosts), Wanted(v))]
+}
+
+func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
+	return len(s.hostsFor(v, hosts)) < Wanted(v)
+}
+
 // canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the
-// others. rank is the number of better hosts.
-func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
+// others. better has the hosts that are chosen already.
+func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 	var missing uint64
 	for _, e := range edits {
 		switch c := On(e.Volume, n.Id); {
-		case e.Volume.NodeId == n.Id, Wanted(e.Volume) <= rank:
+		case e.Volume.NodeId == n.Id, !s.needsMore(e.Volume, better):
 		case c.GetMirror() == nil && hasOtherFile(e.Volume, n):
 			return false
 		case c.GetMirror() == nil:
@@ -284,7 +297,7 @@ func (s Site) isAbsentTooLong(m *logv1.Mirror) bool {
 func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
 	var mib uint64
 	for _, e := range edits {
-		if Wanted(e.Volume) > len(hosts) {
+		if s.needsMore(e.Volume, hosts) {
 			mib += reserve.VolumeMiB(e.Volume)
 		}
 	}

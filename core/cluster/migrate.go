@@ -491,7 +491,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)
 	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), tx.wallTime()
-	st.Attempt, st.Sequence = 1, 0
+	st.Attempt, st.Sequence, st.LastFailure = 1, 0, nil // each host counts its own attempts
 	vm.Status = st
 	tx.addEvent("VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 	tx.notifyHost(from.Id, nil)

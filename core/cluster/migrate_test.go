@@ -687,10 +687,11 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 	wantStep(fields{"State": handedOver, "HandedOverAt": s.now, "Message": text.SwitchingTo.With("ant", "bee")}, event{"VMHandedOver", "web", "ant", text.VMHandedOver.With()})
 	wantOrders(true)
 
+	s.editVM("web", fields{"Status.LastFailure": &logv1.Failure{Attempt: 2, Reason: "Crashed"}}) // would hide that of the target's attempt 2
 	s.advanceTo(switched)
 	wantStep(fields{"State": switched, "Loaded": true, "Other": source, "AssignmentRevision": s.index, "Message": text.SourceCleansUp.With("ant")}, event{"VMSwitched", "web", "bee", text.VMSwitched.With("bee", "ant")})
 	s.wantStatus("web", vmStarting, "Switched", text.ResumesOn.With("bee"))
-	s.wantVM("web", fields{"Placement": target, "Status.Attempt": 1, "Status.Sequence": 0})
+	s.wantVM("web", fields{"Placement": target, "Status.Attempt": 1, "Status.Sequence": 0, "Status.LastFailure": nil})
 	s.observe("web", fields{"Phase": vmStarting})
 	s.observe("web") // four entries after the hand-over
 	wantStep(fields{"DowntimeMs": 4000}, event{"VMMigrated", "web", "bee", text.VMMigrated.With("bee", 4000)})

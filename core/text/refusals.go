@@ -178,7 +178,8 @@ var (
 		"the cluster has %[1]s servers, which is the limit",
 		"start the node with --role host, and repeat 'blixard cluster rejoin'")
 	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",
-		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server")
+		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server, "+
+			"or add --ca-fingerprint on a host whose servers were all removed")
 	RejoinUnknown = define("RejoinUnknown",
 		"the restored cluster has no node %[1]s of generation %[2]s",
 		"the node is not a host, joined after the backup, or was removed. Run 'blixard node invite' on a server, "+

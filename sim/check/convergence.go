@@ -75,6 +75,7 @@ func (w *env) awaitConvergence(promise, healing string) {
 			return
 		}
 		w.UpgradeLagging() // the level may have risen since the healing
+		w.RejoinStranded()
 		if long := wanting.findOverdue(w); long != "" {
 			w.FailRun(promise, "%s\n  %s\n%s", long, strings.Join(why, "\n  "), w.DescribeNodes())
 		}

@@ -5,6 +5,9 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // activeFault is an active fault, with the function that undoes it.
@@ -52,6 +55,24 @@ func (w *World) EndFaults(what string) {
 		if m.Daemon == nil {
 			m.RestartDaemon(int64(time.Second))
 		}
+	}
+}
+
+// RejoinStranded runs `cluster rejoin` on each healed host whose stored servers have all been removed and wiped.
+// A host accepts no other server by itself (docs/security.md).
+func (w *World) RejoinStranded() {
+	exists := func(s *logv1.Node) bool { return w.Newest.Nodes[s.Id] != nil || w.ByID(s.Id) != nil }
+	for _, m := range w.Machines {
+		n := w.Newest.Nodes[m.ID]
+		if n == nil || cluster.IsServer(n) || m.Server || m.Daemon == nil || m.Generation != w.Generation || slices.Contains(w.StillBroken, m) ||
+			slices.ContainsFunc(m.Daemon.Node.Status().Servers, exists) {
+			continue
+		}
+		m.StopDaemon(true)
+		if err := m.JoinCluster(n, w.ServerList()); err != nil {
+			w.FailRun("a node can rejoin", "%s: %v", m.Name, err)
+		}
+		w.CountEvent("StrandedRejoined")
 	}
 }
 

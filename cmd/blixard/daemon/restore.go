@@ -176,10 +176,15 @@ func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error
 		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
 	})
-	if detail, _ := apierr.Refused(err); caFingerprint != "" && !id.Server &&
-		(detail.GetReason() == text.RejoinMember.Name || detail.GetReason() == text.RejoinUnknown.Name) {
-		r = &logv1.ReadmitResponse{} // the host has missed only a change of the servers, and a member gets its admission again
-		r.Member, err = members.AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address})
+	if detail, _ := apierr.Refused(err); !id.Server &&
+		(caFingerprint != "" && detail.GetReason() == text.RejoinMember.Name || detail.GetReason() == text.RejoinUnknown.Name) {
+		// The host may have missed only a change of the servers, and a member gets its admission again.
+		if member, refusal := members.AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address}); caFingerprint != "" {
+			r, err = &logv1.ReadmitResponse{Member: member}, refusal
+		} else if refusal == nil { // an evicted server has the CA that this host has stored
+			return failedPrecondition("this host is still a member, and takes new servers only together with their CA",
+				"if it has no lease, run 'blixard cluster ca fingerprint' on a server, and repeat this command with --ca-fingerprint FINGERPRINT")
+		}
 	}
 	if connect.CodeOf(err) == connect.CodeUnauthenticated {
 		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}

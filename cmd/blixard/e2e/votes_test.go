@@ -66,6 +66,25 @@ var _ = documented("cluster.md", "Replace a lost server", func(p *page) {
 	n1.Must("node", "label", "n4", "replaces=n3")
 })
 
+var _ = documented("cluster.md", "A host has missed all new servers", func(p *page) {
+	n1, n2, n3 := p.startCluster(2, "--role", "host"), p.On("n2"), p.On("n3")
+	n1.createOn("n2", "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
+	n2.PowerOff()
+	n3.Must("cluster", "join", n1.invite("--role", "server"))
+	n1.AwaitVote("n3", "voter")
+	n1.Must("user", "set-role", "local/n3", "admin")
+	n1.Must("node", "cordon", "n1")
+	n3.Must("cluster", "remove", "-y", "n1")
+	n1.PowerOff()
+	n2.PowerOn()
+	n2.Fails(failure.ExitConflict, []string{"--ca-fingerprint"}, "cluster", "rejoin", n3.address)
+	p.Fill("ADDRESS", n3.address)
+	p.Fill("FINGERPRINT", strings.TrimSpace(p.Run("cluster ca fingerprint")))
+	p.Run("cluster rejoin")
+	n3.AwaitReady(2)
+	n3.Must("vm", "restart", "web")
+})
+
 func TestStandbyReplacesAbsentLeader(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

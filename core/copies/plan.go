@@ -241,8 +241,10 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	}
 	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
 	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
-	for _, id := range slices.Compact(existing) {
-		if n := s.Node(id); slices.ContainsFunc(edits, isShort) && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
+	existing = slices.Compact(existing)
+	for _, id := range slices.Repeat(existing, 2) { // a host without room for all volumes may suffice for those that are still short
+		n := s.Node(id)
+		if slices.ContainsFunc(edits, isShort) && !slices.Contains(hosts, id) && isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
 			hosts = append(hosts, id)
 		}
 	}

@@ -170,3 +170,32 @@ func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
 		}
 	}
 }
+
+// Host 2 has room only for the small volume. The fenced host 3 has a mirror of the large one.
+func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
+	s := Site{Generation: 1, Index: 100, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
+		h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}}
+		if id == 3 {
+			h.EpochState = logv1.EpochState_EPOCH_STATE_FENCED
+		}
+		return &logv1.Node{Id: id, Host: h}
+	}}
+	volume := func(mib uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
+		return &logv1.ClusterVolume{
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		}
+	}
+	g := Group{
+		Volumes:    []*logv1.ClusterVolume{volume(10_000, &logv1.VolumeCopy{NodeId: 3, Mirror: &logv1.Mirror{Made: true}}), volume(1)},
+		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(2)}) },
+	}
+	for range 2 {
+		for i, e := range s.Plan(g) {
+			g.Volumes[i] = e.Volume
+		}
+		if On(g.Volumes[1], 2).GetMirror() == nil {
+			t.Fatalf("host 2 has no mirror: %v", g.Volumes[1])
+		}
+	}
+}

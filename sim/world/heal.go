@@ -64,8 +64,8 @@ func (w *World) RejoinStranded() {
 	exists := func(s *logv1.Node) bool { return w.Newest.Nodes[s.Id] != nil || w.ByID(s.Id) != nil }
 	for _, m := range w.Machines {
 		n := w.Newest.Nodes[m.ID]
-		if n == nil || cluster.IsServer(n) || m.Server || m.Daemon == nil || m.Generation != w.Generation || slices.Contains(w.StillBroken, m) ||
-			slices.ContainsFunc(m.Daemon.Node.Status().Servers, exists) {
+		if n == nil || n.Lost || cluster.IsServer(n) || m.Server || m.Daemon == nil || m.Generation != w.Generation ||
+			slices.Contains(w.StillBroken, m) || slices.ContainsFunc(m.Daemon.Node.Status().Servers, exists) {
 			continue
 		}
 		m.StopDaemon(true)

@@ -15,7 +15,7 @@ import (
 // checked then.
 //
 // The checker also checks that no instance is forked twice. A restore brings back VMs that were deleted after the backup.
-// If a host has removed such a VM on the order of the lost cluster, its attempts begin anew.
+// If a host has removed such a VM on the order of the lost cluster, its attempts begin again.
 type copiesChecker struct {
 	forks map[shim.Instance]bool
 }

@@ -17,10 +17,7 @@ import (
 // writer names all copies that could have been promoted after it. If all of those have reported, none was,
 // and that label's copy has the newest data.
 
-const (
-	maxMembers = 8
-	maxFound   = 16
-)
+const maxMembers = 8
 
 // StartSearch voids the set of a volume, in a restored cluster.
 func (e *Edit) StartSearch() {
@@ -49,7 +46,7 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 		v.Spec.Copies, v.Spec.Format = uint32(min(max(len(label.Members), 2), vmspec.MaxCopies)), logv1.VolumeFormat_VOLUME_FORMAT_RAW
 		e.StartSearch()
 	}
-	if s := v.Replication; s.Searching && len(s.Found) < maxFound && foundOn(v, node) == nil {
+	if s := v.Replication; s.Searching && foundOn(v, node) == nil {
 		id := &logv1.CopyID{NodeId: node, Copy: r.Copy}
 		s.Found = append(s.Found, &logv1.FoundCopy{Id: id, Label: label, Key: r.Replication.Key, SizeMib: r.SizeMib})
 		slices.SortFunc(s.Found, func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.Id.NodeId, b.Id.NodeId) })

@@ -146,3 +146,16 @@ func TestRestoredVolumeIsLostWhileItsLastCopyIsGone(t *testing.T) {
 		t.Error("the volume is lost, although its file has returned")
 	}
 }
+
+// The search kept only the first 16 reports, and chose an older writer although a later report had the newest data.
+func TestRestoreConsidersEachReport(t *testing.T) {
+	const hosts = 20
+	s, _ := restored(nil)
+	e := s.Edit(&logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{Made: true}})
+	for node := uint64(1); node <= hosts; node++ {
+		e.Find(node, &logv1.VolumeReport{Copy: node, Replication: &logv1.ReplicationReport{Label: label(node, node, node), Key: make([]byte, keyBytes)}})
+	}
+	if e.continueSearch(); e.Volume.NodeId != hosts {
+		t.Errorf("the writer is on host %d, want %d", e.Volume.NodeId, hosts)
+	}
+}

@@ -129,7 +129,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	}
 	s.promoteIdle(g, bound)
 	hosts := s.chooseHosts(g, bound)
-	needed := neededHosts(bound, hosts)
+	needed := s.neededHosts(bound, hosts)
 	for _, e := range bound {
 		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
 	}
@@ -138,13 +138,15 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 
 // neededHosts returns the hosts that are in the set of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
-func neededHosts(edits []*Edit, successors []uint64) []uint64 {
-	common, wanted := InSet(edits[0].Volume), len(successors)
+func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
+	common, successors, wanted := InSet(edits[0].Volume), slices.Clone(hosts), len(hosts)
 	for _, e := range edits {
 		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSet(e.Volume), id) })
+		own := s.hostsFor(e.Volume, hosts)
+		successors = slices.DeleteFunc(successors, func(id uint64) bool { return !slices.Contains(own, id) })
 		wanted = min(wanted, Wanted(e.Volume))
 	}
-	if slices.ContainsFunc(successors[:wanted], func(id uint64) bool { return !slices.Contains(common, id) }) {
+	if len(successors) < wanted || slices.ContainsFunc(successors, func(id uint64) bool { return !slices.Contains(common, id) }) {
 		return common
 	}
 	return nil
@@ -258,14 +260,20 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	return hosts
 }
 
-// hostsFor returns the best hosts of a group, as many as one of its volumes wants. A fenced host does not take the place of a copy
-// that it lacks, or that is absent for too long.
+// hostsFor returns the best hosts of a group that can hold one of its volumes, as many as that wants.
 func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
-	hosts = slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool {
-		m := On(v, id).GetMirror()
-		return id != v.NodeId && s.Node(id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE && (m == nil || s.isAbsentTooLong(m))
-	})
+	hosts = slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) })
 	return hosts[:min(len(hosts), Wanted(v))]
+}
+
+// canHold reports whether a host can get a mirror of a volume, or has one that is not absent for too long.
+// A suspect host counts until it is fenced, so that the VMs of a lost host get the free space first.
+func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
+	isActive := n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+	if m := On(v, n.GetId()).GetMirror(); m != nil {
+		return isActive && m.Error == "" || !s.isAbsentTooLong(m)
+	}
+	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= reserve.VolumeMiB(v)
 }
 
 func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
@@ -277,14 +285,11 @@ func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 	var missing uint64
 	for _, e := range edits {
-		switch c := On(e.Volume, n.Id); {
-		case e.Volume.NodeId == n.Id, !s.needsMore(e.Volume, better):
-		case c.GetMirror() == nil && hasOtherFile(e.Volume, n):
-			return false
-		case c.GetMirror() == nil:
-			missing += reserve.VolumeMiB(e.Volume)
-		case c.Mirror.Error == "" && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE: // the VMs of a lost host get the free space first
-		case s.isAbsentTooLong(c.Mirror):
+		switch v := e.Volume; {
+		case v.NodeId == n.Id, !s.needsMore(v, better):
+		case On(v, n.Id).GetMirror() == nil && !hasOtherFile(v, n):
+			missing += reserve.VolumeMiB(v)
+		case !s.canHold(v, n):
 			return false
 		}
 	}
@@ -295,16 +300,17 @@ func (s Site) isAbsentTooLong(m *logv1.Mirror) bool {
 	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6
 }
 
-// chooseNewHost returns the emptiest candidate in a zone that none of hosts is in, or else the emptiest one, or 0.
+// chooseNewHost returns the emptiest candidate in a zone without a copy, or else the emptiest one, or 0.
 func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
 	var mib uint64
+	var holders []uint64
 	for _, e := range edits {
 		if s.needsMore(e.Volume, hosts) {
-			mib += reserve.VolumeMiB(e.Volume)
+			mib, holders = mib+reserve.VolumeMiB(e.Volume), append(holders, s.hostsFor(e.Volume, hosts)...)
 		}
 	}
 	var zones []string
-	for _, id := range hosts {
+	for _, id := range holders {
 		if zone := s.Labels(s.Node(id))[schedule.ZoneLabel]; zone != "" {
 			zones = append(zones, zone)
 		}
@@ -344,17 +350,22 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	}
 	for _, id := range hosts {
 		n := s.Node(id)
-		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || s.freeMiB(n) < reserve.VolumeMiB(v) || len(v.Copies) >= maxMirrors {
+		if id == v.NodeId || len(inSet) == 0 || !responds(n) || On(v, id) != nil || !s.canHold(v, n) || len(v.Copies) >= maxMirrors {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
 		e.Reorder()
 		e.addEvent("CopyPlanned", id, text.CopyPlanned)
 	}
+	// A failing mirror stays until its replacement has a file. Otherwise its host could be chosen again, and displace that.
+	isCreating := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+		return c.Mirror != nil && !c.Mirror.Made && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
+	})
 	for _, c := range v.Copies {
 		switch m := c.Mirror; {
 		case m == nil || v.Replication.RecoverFrom == c.NodeId:
-		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v), !m.Made && !slices.Contains(hosts, c.NodeId):
+		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v),
+			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
 			e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
 			e.remove(c)
 		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):

@@ -1,6 +1,8 @@
 package copies
 
 import (
+	"cmp"
+	"fmt"
 	"iter"
 	"slices"
 	"testing"
@@ -197,5 +199,96 @@ func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
 		if On(g.Volumes[1], 2).GetMirror() == nil {
 			t.Fatalf("host 2 has no mirror: %v", g.Volumes[1])
 		}
+	}
+}
+
+// The VM must stay on host 1, which responds, but can't hold the volume.
+func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
+	for name, c := range map[string]struct {
+		host   *logv1.HostState
+		mirror *logv1.Mirror
+	}{
+		"no space":         {host: &logv1.HostState{Allocated: &logv1.Resources{DiskMib: 10}}},
+		"left-behind file": {host: &logv1.HostState{OrphanVolumes: []*logv1.VolumeReport{{Uid: "v"}}}},
+		"failing mirror":   {host: &logv1.HostState{}, mirror: &logv1.Mirror{Made: true, Error: "I/O error", AbsentSince: 1}},
+	} {
+		s := Site{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
+			h := cmp.Or(map[uint64]*logv1.HostState{1: c.host}[id], &logv1.HostState{})
+			h.EpochState, h.Facts = logv1.EpochState_EPOCH_STATE_ACTIVE, &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
+			return &logv1.Node{Id: id, Host: h}
+		}}
+		v := &logv1.ClusterVolume{
+			Uid: "v", NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 10, Copies: 2}, Replication: &logv1.Replication{},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		}
+		if c.mirror != nil {
+			v.Copies = []*logv1.VolumeCopy{{NodeId: 1, Mirror: c.mirror}}
+		}
+		candidates := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(3)}) }
+		for range 2 {
+			v = s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, IsAnchored: true, Candidates: candidates})[0].Volume
+			if On(v, 3).GetMirror() == nil {
+				t.Errorf("%s: host 3 has no mirror: %v", name, v)
+			}
+		}
+	}
+}
+
+// besideFullHost returns a volume with its writer on host 2, after a plan. The VM must stay on host 1, which is full.
+// Hosts with odd ids are in one zone, and the others in another.
+func besideFullHost(drained uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
+	zone := func(n *logv1.Node) string { return fmt.Sprint(n.Id % 2) }
+	s := Site{Now: 1, Labels: func(n *logv1.Node) map[string]string { return map[string]string{"zone": zone(n)} }, Node: func(id uint64) *logv1.Node {
+		facts := &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: id - 1}}
+		drain := map[uint64]*logv1.Drain{drained: {}}[id]
+		return &logv1.Node{Id: id, Drain: drain, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: facts}}
+	}}
+	v := &logv1.ClusterVolume{
+		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+	}
+	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, IsAnchored: true, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
+		return slices.Values(slices.DeleteFunc([]*logv1.Node{s.Node(4), s.Node(3)}, func(n *logv1.Node) bool { return slices.Contains(avoided, zone(n)) }))
+	}})[0].Volume
+}
+
+func TestFullHostOfVMKeepsNoCopyOutOfItsZone(t *testing.T) {
+	if v := besideFullHost(0); On(v, 3) == nil {
+		t.Errorf("got {%v}, want a mirror on host 3", v)
+	}
+}
+
+func TestFullHostOfVMKeepsNoCopyOnDrainedHost(t *testing.T) {
+	current := func(id uint64) *logv1.VolumeCopy {
+		return &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Made: true}}
+	}
+	if v := besideFullHost(3, current(3), current(4)); !On(v, 3).Mirror.Retiring || On(v, 4).Mirror.Retiring {
+		t.Errorf("got {%v}, want only the mirror on host 3 to retire", v)
+	}
+}
+
+// Without its record, the failing host would be chosen again, and displace the replacement.
+func TestMirrorThatCannotBeCreatedStaysUntilItIsReplaced(t *testing.T) {
+	v := besideFullHost(0, &logv1.VolumeCopy{NodeId: 4, Mirror: &logv1.Mirror{Error: "I/O error"}})
+	if On(v, 4).GetMirror() == nil || On(v, 3) == nil {
+		t.Errorf("got {%v}, want mirrors on the hosts 3 and 4", v)
+	}
+	On(v, 3).Mirror.Made = true
+	if v = besideFullHost(0, v.Copies...); !On(v, 4).Removing {
+		t.Errorf("got {%v}, want the removal of the mirror on host 4", v)
+	}
+}
+
+// Host 1 has no room for the second volume, so the VM can start only on host 2.
+func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
+	s := Site{Labels: noLabels, Node: func(id uint64) *logv1.Node {
+		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+	}}
+	volume := func(writer uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
+		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 1}, Replication: &logv1.Replication{}, Copies: copies}
+	}
+	mirror := &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}
+	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).Mirror.Retiring {
+		t.Errorf("got {%v}, want the mirror to stay", v)
 	}
 }

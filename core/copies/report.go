@@ -85,6 +85,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	if why != "" && m.Error == "" {
 		e.addEvent("CopyFailed", c.NodeId, text.CopyFailed, why)
 	}
+	if m.InSync && (why == "") != (m.Error == "") { // see CopyPeer.failing
+		e.Reorder()
+	}
 	m.Error, m.Partial = why, r.Replication.GetLabel() == nil || r.Replication.Label.Partial
 }
 

@@ -173,7 +173,7 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		if m := c.Mirror; m.GetMade() {
 			o.Peers = append(o.Peers, &logv1.CopyPeer{
 				Id: &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}, Address: s.Node(c.NodeId).GetAddress(), Key: m.Key,
-				InSync: m.InSync, Retiring: m.Retiring || r.Restoring,
+				InSync: m.InSync, Retiring: m.Retiring || r.Restoring, Failing: m.InSync && m.Error != "",
 			})
 		}
 	}

@@ -42,6 +42,10 @@ var copyBugs = []Mutant{
 		Name: "CachedCheckTrusted", What: "a chunk that was equal in a copy's cache is not compared again", Caught: losesWrites,
 		Story: failSyncs, Config: twoHosts,
 	},
+	{
+		Name: "FailedMirrorIsNotRetried", What: "a mirror that has failed at the end of a session keeps its error", Caught: []string{atRest},
+		Story: failAtClose, Config: twoHosts,
+	},
 	{Name: "UnclosedLabelTrusted", What: "copies count as equal after a crash", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
@@ -175,6 +179,17 @@ func failSyncs(s *sim.Story) {
 		s.MustDo(client.Restart, "a", nil)
 		s.Wait(5 * time.Second)
 	}
+	c.finish()
+}
+
+// The mirror fails to store its label when the VM stops. No later write shows that it works.
+func failAtClose(s *sim.Story) {
+	c := startCopiedVM(s)
+	c.awaitSet(true)
+	s.Wait(10 * time.Second)
+	s.ArmFailpoint(c.mirror, "CopyFails")
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(time.Minute)
 	c.finish()
 }
 

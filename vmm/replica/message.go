@@ -83,10 +83,12 @@ func SameCopy(a, b *logv1.CopyID) bool {
 	return a.GetNodeId() == b.GetNodeId() && a.GetCopy() == b.GetCopy()
 }
 
-// NeedsSession reports whether a copy can join or leave the set only through a session. The writer's host then
-// runs one, even without a guest.
+// NeedsSession reports whether a copy must join the set, leave it, or show that it works again. The writer's host then
+// runs a session, even without a guest.
 func NeedsSession(o *logv1.ReplicationOrder) bool {
-	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync == p.Retiring })
+	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool {
+		return p.InSync == p.Retiring || p.Failing
+	})
 }
 
 // MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in the set, and

@@ -822,9 +822,11 @@ type CopyPeer struct {
 	// host:port of its node.
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// See Mirror.
-	Key           []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	InSync        bool   `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
-	Retiring      bool   `protobuf:"varint,5,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	Key      []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	InSync   bool   `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
+	Retiring bool   `protobuf:"varint,5,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	// The mirror is in the set, and has reported an error.
+	Failing       bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -890,6 +892,13 @@ func (x *CopyPeer) GetInSync() bool {
 func (x *CopyPeer) GetRetiring() bool {
 	if x != nil {
 		return x.Retiring
+	}
+	return false
+}
+
+func (x *CopyPeer) GetFailing() bool {
+	if x != nil {
+		return x.Failing
 	}
 	return false
 }
@@ -1011,13 +1020,14 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x06writer\x18\x06 \x01(\bR\x06writer\x12.\n" +
 	"\x05peers\x18\a \x03(\v2\x18.blixard.log.v1.CopyPeerR\x05peers\x128\n" +
 	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
-	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\"\x93\x01\n" +
+	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\"\xad\x01\n" +
 	"\bCopyPeer\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1a\n" +
-	"\bretiring\x18\x05 \x01(\bR\bretiring\"d\n" +
+	"\bretiring\x18\x05 \x01(\bR\bretiring\x12\x18\n" +
+	"\afailing\x18\x06 \x01(\bR\afailing\"d\n" +
 	"\x0eArtifactSource\x124\n" +
 	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\bartifact\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses*}\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-2298) + uint(2298-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-2324) + uint(2324-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -1122,6 +1122,9 @@ func (x *CopyPeer) sizeWire() (n int) {
 	if x.Retiring {
 		n += 1 + 1
 	}
+	if x.Failing {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1131,6 +1134,10 @@ func (x *CopyPeer) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Failing {
+		i = putBool(b, i, x.Failing)
+		i = putVarint(b, i, 48)
+	}
 	if x.Retiring {
 		i = putBool(b, i, x.Retiring)
 		i = putVarint(b, i, 40)
@@ -1173,6 +1180,8 @@ func (x *CopyPeer) readWire(r reader) {
 			x.InSync = r.varint() != 0
 		case 40:
 			x.Retiring = r.varint() != 0
+		case 48:
+			x.Failing = r.varint() != 0
 		default:
 			r.require(false)
 		}
@@ -1189,6 +1198,7 @@ func (x *CopyPeer) shallow() *CopyPeer {
 		Key:           x.Key,
 		InSync:        x.InSync,
 		Retiring:      x.Retiring,
+		Failing:       x.Failing,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -1211,6 +1221,7 @@ func (x *CopyPeer) equal(y *CopyPeer) bool {
 		equalList(x.Key, y.Key) &&
 		x.InSync == y.InSync &&
 		x.Retiring == y.Retiring &&
+		x.Failing == y.Failing &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -73,7 +74,7 @@ func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
 	first, known := v.otherBoots[boot]
 	switch {
 	case !known:
-		if v.otherBoots == nil || len(v.otherBoots) >= maxOtherBoots {
+		if v.otherBoots == nil || len(v.otherBoots) >= retention.Current().OtherBoots {
 			v.otherBoots = map[string]int64{}
 		}
 		v.otherBoots[boot] = l.now.Boot
@@ -95,9 +96,6 @@ func (l *leader) suspectIfRebooted(v *hostView, n *logv1.Node) {
 		l.proposeSuspect(v, n, true)
 	}
 }
-
-// maxOtherBoots limits the size of hostView.otherBoots.
-const maxOtherBoots = 8
 
 // recordSync proposes the entries that a Sync calls for: found VMs, a new epoch, the end of a
 // suspicion, or a report.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -229,7 +230,8 @@ func TestDelayedSyncAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
 
 func TestAlternatingBootsAreClones(t *testing.T) {
 	clone := &logv1.CloneOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
-	for boots, want := range map[int]*logv1.CloneOp{1: clone, maxOtherBoots: clone, maxOtherBoots + 1: nil} {
+	limit := retention.Current().OtherBoots
+	for boots, want := range map[int]*logv1.CloneOp{1: clone, limit: clone, limit + 1: nil} {
 		r := newRig(t).lead()
 		poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
 		r.expectNone(poll())

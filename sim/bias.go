@@ -73,7 +73,7 @@ func ShortLog(c *Config) {
 	c.Servers = 3
 }
 
-// SmallLimits lowers most limits of package retention so far that a short run reaches them.
+// SmallLimits lowers most limits of package retention, and the age of templates, so far that a short run reaches them.
 func SmallLimits(c *Config) {
 	r := chance.Stream(c.Seed, "limits")
 	c.Mix.Limits = retention.Limits{
@@ -82,7 +82,10 @@ func SmallLimits(c *Config) {
 		Drains: chance.Pick(r, 0, 1), Generations: chance.Pick(r, 0, 1, 2), Kernels: chance.Pick(r, 0, 1), OpenSessions: chance.Pick(r, 0, 1, 2),
 		StartFailures: chance.Pick(r, 0, 2), RefusedBoots: chance.Pick(r, 0, 2), Orphans: chance.Pick(r, 0, 1),
 		BatchBytes: chance.Pick(r, 0, 300, 3000), FlushBytes: chance.Pick(r, 0, 1, 2000), Evictions: chance.Pick(r, 0, 1),
+		FutureRefusals: chance.Pick(r, 0, 2), ArtifactAge: uint64(chance.Pick(r, 0, 30*time.Second)), OtherBoots: chance.Pick(r, 0, 2),
+		FloatingAddresses: chance.Pick(r, 0, 1),
 	}
+	c.Mix.TemplateIdle = chance.Pick(r, 0, 10*time.Second)
 }
 
 // LargeSpecs restarts servers while a few VMs have large specs.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -50,6 +51,9 @@ func (s *Simulation) Found() {
 		}
 		if op := s.Clients.Do(&client.Operation{Verb: client.Announce, Name: client.FileName(i)}); !s.IsOver() && (op.Unknown || op.Error != nil) {
 			s.FailRun("a file can be uploaded", "%v: %v", op, op.Error)
+		}
+		if s.config.Mix.ArtifactAge != 0 { // these files are uploaded only once, and a name keeps them
+			s.Clients.Do(client.NewOperation(&logv1.TagOp{Digest: client.File(client.FileName(i)).Digest, Name: fmt.Sprint("file-", i)}))
 		}
 	}
 	if s.config.Mix.Files > 0 {

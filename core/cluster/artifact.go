@@ -10,10 +10,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// unusedGrace is how long an artifact that nothing needs is kept, in
-// nanoseconds of logged time: long enough to upload it and then create a VM.
-const unusedGrace = 3600 * 1e9
-
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
 func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
 	for _, a := range list {
@@ -131,11 +127,11 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 
 func (s *State) artifactDue(loggedTime uint64) bool {
 	_, digest, ok := s.idx.UnusedArtifacts.Min()
-	return ok && s.Artifact(digest).UnusedSince+unusedGrace < loggedTime
+	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
 }
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
-// unusedGrace. Nodes then delete their copies.
+// Limits.ArtifactAge. Nodes then delete their copies.
 func (tx *tx) collectGarbage() *logv1.Response {
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < tx.meta.LoggedTime })
 	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {

@@ -26,8 +26,6 @@ import (
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
 const answerBytes = 1 << 10
 
-const maxFutureRefusals = 64
-
 func dedupeKey(cmd *logv1.Command) string {
 	return dedupePrefix + cmd.GetPrincipal() + "\x00" + cmd.GetRequestId()
 }
@@ -128,7 +126,7 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 }
 
 // oldestOfBusiest returns the key of the oldest answer of the user with the most answers, or "".
-// The first maxFutureRefusals refusals of future revisions are skipped, because no floor can replace them.
+// The first Limits.FutureRefusals refusals of future revisions are skipped, because no floor can replace them.
 func (s *State) oldestOfBusiest() (key string) {
 	busiest, most := "", 0
 	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
@@ -140,7 +138,7 @@ func (s *State) oldestOfBusiest() (key string) {
 	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		user, id := splitDedupeKey(k[len(dedupePrefix):])
-		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == maxFutureRefusals) {
+		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
 			key = k
 		}
 		skipped++

@@ -309,9 +309,9 @@ func TestPlacementStaysCheap(t *testing.T) {
 func TestFutureRefusalsAreDisplacedLast(t *testing.T) {
 	s := newSite(t)
 	s.retention.Answers = 0
-	for i := range maxFutureRefusals + 1 {
+	for i := range s.retention.FutureRefusals + 1 {
 		s.apply(&logv1.Command{Principal: "ann", RequestId: idOf(9000+uint64(i), 1)})
 		s.apply(&logv1.PlaceOp{})
-		wantEqual(t, s.idx.AnswersByUser.Len(), min(i+1, maxFutureRefusals))
+		wantEqual(t, s.idx.AnswersByUser.Len(), min(i+1, s.retention.FutureRefusals))
 	}
 }

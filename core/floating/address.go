@@ -6,12 +6,10 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-// MaxAddresses is the most floating addresses in a cluster.
-const MaxAddresses = 64
 
 // Site is the part of the state that the decisions depend on.
 type Site struct {
@@ -47,11 +45,11 @@ func (s Site) CheckAdd(address string) *logv1.Error {
 	if canonical, _ := Canonical(address); canonical == "" || canonical != address {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
 	}
-	switch old := s.find(address); {
+	switch old, limit := s.find(address), retention.Current().FloatingAddresses; {
 	case old != nil && old.UsedBy == "":
 		return text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.FloatingExists, address)
-	case old == nil && len(s.Addresses) >= MaxAddresses:
-		return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.FloatingLimit, MaxAddresses)
+	case old == nil && len(s.Addresses) >= limit:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.FloatingLimit, limit)
 	case old == nil && s.Owners.IsTaken(address):
 		return refusal(text.FloatingInNetwork, address)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -64,7 +65,7 @@ func (x *Index) near(a netip.Addr) (ids []uint64) {
 	add(a.String()+" ", x.nodes.Len())
 	owners := len(ids)
 	for bits := range a.BitLen() + 1 {
-		add(netip.PrefixFrom(a, bits).Masked().String()+" ", owners+MaxAddresses+1)
+		add(netip.PrefixFrom(a, bits).Masked().String()+" ", owners+retention.Current().FloatingAddresses+1)
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)

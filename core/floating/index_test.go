@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -22,10 +23,10 @@ func TestBestHostIsFoundAmongMany(t *testing.T) {
 		}
 		site.Index.Update(nil, nodes[id])
 	}
-	a := netip.MustParseAddr("10.0.9.9")
-	for want := uint64(cutOffHosts + 1); want <= cutOffHosts+MaxAddresses; want++ {
+	a, limit := netip.MustParseAddr("10.0.9.9"), retention.Current().FloatingAddresses
+	for want := uint64(cutOffHosts + 1); want <= uint64(cutOffHosts+limit); want++ {
 		got := site.bestHost(a, unresponsive).GetId()
-		if visited := len(site.Index.near(a)); got != want || visited > MaxAddresses+1 {
+		if visited := len(site.Index.near(a)); got != want || visited > limit+1 {
 			t.Fatalf("chose the host %d after a look at %d, want %d", got, visited, want)
 		}
 		site.Addresses = append(site.Addresses, &logv1.FloatingAddress{NodeId: got})

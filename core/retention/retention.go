@@ -7,11 +7,15 @@ import "cmp"
 type Limits struct {
 	// Answers limits the remembered answers of all users together. Beyond it, the user with the most of them loses the oldest.
 	Answers int
+	// FutureRefusals limits the refusals of future revisions that a user keeps beyond Answers.
+	FutureRefusals int
 	// Removals limits the deletions that are kept for watchers and for the network table.
 	Removals int
 	// EventBytes and EventAge limit the events. The age is in nanoseconds of logged time.
 	EventBytes int
 	EventAge   uint64
+	// ArtifactAge is how long an artifact that nothing needs is kept, in nanoseconds of logged time. An upload and a create must fit.
+	ArtifactAge uint64
 	// PerEntry limits the waiting VMs and the unused files that one entry looks at.
 	PerEntry int
 	// Repairs limits the volumes of one RepairCopiesOp.
@@ -24,6 +28,10 @@ type Limits struct {
 	StartFailures, RefusedBoots, Orphans int
 	// OpenSessions limits the sessions of all users together.
 	OpenSessions int
+	// OtherBoots limits the boots of a host that the leader remembers, to detect clones.
+	OtherBoots int
+	// FloatingAddresses limits those of the cluster.
+	FloatingAddresses int
 	// Evictions limits the finished ones of Authority.evictions.
 	Evictions int
 	// BatchBytes limits the entries in one message of Raft, and those that one step applies. FlushBytes limits the
@@ -43,6 +51,8 @@ func Current() Limits {
 		Generations: cmp.Or(o.Generations, 5), Kernels: cmp.Or(o.Kernels, 4), OpenSessions: cmp.Or(o.OpenSessions, 1000),
 		StartFailures: cmp.Or(o.StartFailures, 8), RefusedBoots: cmp.Or(o.RefusedBoots, 8), Orphans: cmp.Or(o.Orphans, 64),
 		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10), Evictions: cmp.Or(o.Evictions, 16),
+		FutureRefusals: cmp.Or(o.FutureRefusals, 64), ArtifactAge: cmp.Or(o.ArtifactAge, 3600*1e9), OtherBoots: cmp.Or(o.OtherBoots, 8),
+		FloatingAddresses: cmp.Or(o.FloatingAddresses, 64),
 	}
 }
 

@@ -1,10 +1,12 @@
 package check
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -18,8 +20,10 @@ type artifactsChecker struct {
 	kept map[string]*logv1.ArtifactRecord // by digest, as last seen
 }
 
-// ArtifactRetention is how long an unused artifact is kept.
-const ArtifactRetention = time.Hour
+// ArtifactRetention returns how long an unused artifact is kept.
+func ArtifactRetention() time.Duration {
+	return cmp.Or(time.Duration(retention.Overridden().ArtifactAge), time.Hour)
+}
 
 func (ck *artifactsChecker) subscribe(w *env) {
 	eachGeneration(w, func() { ck.kept = nil })
@@ -84,7 +88,7 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 	}
 	for _, a := range world.SortedValues(ck.kept) {
 		idle := time.Duration(v.Meta().LoggedTime - a.UnusedSince)
-		wanted := !deletes && (!IsCollectable(a) || idle < ArtifactRetention) // one step may remove the last user, and delete the image
+		wanted := !deletes && (!IsCollectable(a) || idle < ArtifactRetention()) // one step may remove the last user, and delete the image
 		if kept[a.Digest] == nil && (needed[a.Digest] > 0 || wanted) {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v", v.Revision(), a.Digest, a.References, idle)
 		}

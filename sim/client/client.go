@@ -136,7 +136,7 @@ func (c *client) checkExpired() {
 	if c.pool.answers.displaced[user] > c.revision {
 		return
 	}
-	if t := c.revisionTime; !c.pool.ahead[user] && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
+	if t := c.revisionTime; c.pool.ahead[user] == nil && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
 		c.w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
 			c.op, c.revision, time.Duration(c.w.Now-t.since))
 	}

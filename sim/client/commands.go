@@ -2,6 +2,7 @@ package client
 
 import (
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -24,10 +25,10 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		c.readRevision()
 	}
 	revision := c.revision
-	if c.random {
+	if user := c.userName(); c.random && c.pool.countAhead(user) < retention.Current().FutureRefusals {
 		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
 			revision += 1 + c.rand.Uint64N(300)
-			c.pool.ahead[c.userName()] = true
+			c.pool.ahead[user] = append(c.pool.ahead[user], revision)
 		}
 	}
 	c.addCondition(op, cmd)
@@ -36,6 +37,17 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	in.Command = cmd
 	op.Key = cmd.Principal + "\x00" + cmd.RequestId
 	return in
+}
+
+// countAhead returns the number of a user's ids whose revision the log has not reached. The cluster keeps only so many
+// of their refusals (docs/requests.md).
+func (p *Pool) countAhead(user string) (n int) {
+	for _, revision := range p.ahead[user] {
+		if revision >= p.w.Newest.Index {
+			n++
+		}
+	}
+	return n
 }
 
 func (c *client) buildCommand(op *Operation) *logv1.Command {

@@ -37,7 +37,7 @@ type Pool struct {
 	secrets   secrets
 	accounts  []string // the users of the random clients; nil: clients have no credentials
 	answers   answers
-	ahead     map[string]bool // users who have sent a revision that the cluster had not reached
+	ahead     map[string][]uint64 // by user: the revisions that it has sent before the cluster had reached them
 
 	isCleaning bool
 }
@@ -66,7 +66,7 @@ type (
 func NewPool(w *world.World, mix *Workload) *Pool {
 	p := &Pool{
 		w: w, Workload: mix, RemovedAsLost: map[uint64]bool{}, WronglyOff: map[uint64]bool{},
-		operators: map[*world.Machine]*Operator{}, known: newKnownVMs(), ahead: map[string]bool{},
+		operators: map[*world.Machine]*Operator{}, known: newKnownVMs(), ahead: map[string][]uint64{},
 	}
 	p.answers.follow(w)
 	p.admin = p.newClient(false)

@@ -517,7 +517,7 @@ func drillTeardown(w *env, _ *rand.Rand) {
 		}
 	})
 	if len(n.Nodes) == 1 && w.clients.Workload.Files > 0 {
-		w.RunFor(w.realDuration(uint32(check.ArtifactRetention.Milliseconds())) + 2*roundTrips)
+		w.RunFor(w.realDuration(uint32(check.ArtifactRetention().Milliseconds())) + 2*roundTrips)
 		w.checkCollected(node.View())
 	}
 }

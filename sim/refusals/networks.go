@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -40,6 +41,8 @@ func (p *prediction) networkOp(op proto.Message) {
 	case *logv1.AddFloatingAddressOp:
 		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
 		p.must(text.FloatingExists, f != nil && f.UsedBy == "")
+		count := newest.Count(p.Records, func(*logv1.FloatingAddress) bool { return true })
+		p.must(text.FloatingLimit, f == nil && count >= retention.Current().FloatingAddresses)
 		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
 		p.floating(op.Address)
 	case *logv1.DeleteFloatingAddressOp:

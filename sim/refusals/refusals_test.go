@@ -15,7 +15,7 @@ var unpredicted = map[string]string{
 	"the simulator founds each cluster":  "Initialised NotInitialised",
 	"the answer is not stored":           "RequestIDReused",
 	"the checker access judges tickets":  "UseOutsideCluster UseNotNeeded TicketExpired TicketForOtherUse",
-	"the limit is too high for one seed": "StateFull TooManyTokens TooManyUsers FloatingLimit NoFreeRange",
+	"the limit is too high for one seed": "StateFull TooManyTokens TooManyUsers NoFreeRange",
 }
 
 // TestEachRefusalIsListed fails for a refusal in package core that depends on the state, and that no operation here has.

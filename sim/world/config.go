@@ -51,6 +51,8 @@ type Hardware struct {
 	SharedPorts bool
 	// TemplateLimit, if set, overrides how many templates a host keeps.
 	TemplateLimit int
+	// TemplateIdle, if set, overrides how long a host keeps an unused template.
+	TemplateIdle time.Duration
 }
 
 // Rates has the latency of the network, and the probability of each failpoint.

@@ -70,7 +70,7 @@ func (d *Daemon) saveTemplate(t *Template) {
 	for _, t := range SortedValues(m.Templates) {
 		all = append(all, template.Use{Name: t.name, At: t.used})
 	}
-	for _, name := range template.Unused(all, w.Now, w.MaxTemplates()) {
+	for _, name := range template.Unused(all, w.Now, cmp.Or(int64(w.Config.TemplateIdle), template.MaxIdle), w.MaxTemplates()) {
 		delete(m.Templates, name)
 		w.CountEvent("TemplateUnused")
 	}

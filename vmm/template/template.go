@@ -52,11 +52,11 @@ type Use struct {
 	At   int64
 }
 
-// Unused returns the names of the templates to delete: all but the limit newest, and those older than MaxIdle.
-func Unused(all []Use, now int64, limit int) (names []string) {
+// Unused returns the names of the templates to delete: all but the limit newest, and those older than maxIdle. Times are in nanoseconds.
+func Unused(all []Use, now, maxIdle int64, limit int) (names []string) {
 	newestFirst := slices.SortedStableFunc(slices.Values(all), func(a, b Use) int { return cmp.Compare(b.At, a.At) })
 	for i, u := range newestFirst {
-		if i >= limit || now-u.At > MaxIdle {
+		if i >= limit || now-u.At > maxIdle {
 			names = append(names, u.Name)
 		}
 	}

@@ -34,10 +34,10 @@ func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
 
 func TestOldAndSurplusTemplatesAreUnused(t *testing.T) {
 	all := []Use{{"a", 30}, {"b", 10}, {"c", 20}}
-	if got := Unused(all, 30, 1); !slices.Equal(got, []string{"c", "b"}) {
+	if got := Unused(all, 30, MaxIdle, 1); !slices.Equal(got, []string{"c", "b"}) {
 		t.Errorf("with a limit of 1: %v", got)
 	}
-	if got := Unused(all, 20+MaxIdle, 3); !slices.Equal(got, []string{"b"}) {
+	if got := Unused(all, 20+MaxIdle, MaxIdle, 3); !slices.Equal(got, []string{"b"}) {
 		t.Errorf("after a long time: %v", got)
 	}
 }

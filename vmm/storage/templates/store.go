@@ -191,7 +191,7 @@ func (s *Store) deleteUnused() {
 			_ = os.Remove(filepath.Join(s.dir, e.Name())) // left by a crash
 		}
 	}
-	for _, name := range template.Unused(all, time.Now().UnixNano(), template.MaxCount) {
+	for _, name := range template.Unused(all, time.Now().UnixNano(), template.MaxIdle, template.MaxCount) {
 		s.remove(name)
 	}
 }

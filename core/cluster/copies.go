@@ -169,6 +169,7 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	}
 	if old.Replication.GetSearching() != v.Replication.GetSearching() {
 		tx.notifyVolumeUsers(v)
+		tx.retryPending()
 	}
 	if tx.retryDrains(); len(e.Events) > 0 || slices.ContainsFunc(ids, func(id uint64) bool { return is[id] < was[id] }) { // a drain waits for copies
 		tx.retryPending()

@@ -91,3 +91,17 @@ func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 	s.apply(reports[1])
 	s.wantVM("web", fields{"Disks.0.Missing": ""})
 }
+
+// Seed 1345073: the search ended without an event, and the VM waited for an unrelated request.
+func TestEndOfVolumeSearchRetriesWaitingVMs(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.requestVolume("store", 20, "ant")
+	s := old.restored()
+	s.editNode("bee", fields{"Cordoned": true}) // a new copy would cause an event
+	s.reportVolume("bee", "store", fields{"Replication": &logv1.ReplicationReport{Label: &logv1.CopyLabel{Partial: true}, Key: make([]byte, 32)}})
+	s.reportVolume("ant", "store")
+	wantFields(t, s.Volume("store"), fields{"Replication.Searching": true})
+	s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+	wantFields(t, s.Volume("store"), fields{"Replication.Searching": false})
+	wantEqual(t, s.meta.PlaceMore, true)
+}

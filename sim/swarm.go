@@ -91,6 +91,7 @@ func Swarm(seed uint64) Config {
 	drawBias(&c)
 	r = chance.Stream(seed, "habits")
 	mix.Accounts, mix.Frugal, mix.Ambush = true, r.IntN(2) == 0, chance.Pick(r, 0, 0, 0, 0.1)
+	mix.NixShares = seed%50 == 0
 	if r.IntN(4) == 0 {
 		SmallLimits(&c)
 	}

@@ -118,6 +118,9 @@ func DrawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Workload
 		s.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: modules}}
 		s.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 		s.Prebuild = uint32(r.IntN(3))
+		if mix.NixShares {
+			s.GetNixos().Shares = []*logv1.Share{{Tag: "data", Source: "/srv/0", MountPoint: "/data", ReadOnly: true}}
+		}
 	}
 	if isFlake(name) {
 		drawFlake(r, s)

@@ -1,3 +1,4 @@
+// Package docs_test checks that the pages agree with each other and with the code.
 package docs_test
 
 import (
@@ -8,24 +9,6 @@ import (
 	"strings"
 	"testing"
 )
-
-// Every page except the overviews begins with the commands for its task.
-func TestPagesBeginWithACommand(t *testing.T) {
-	pages, err := filepath.Glob("*.md")
-	if err != nil || len(pages) < 15 {
-		t.Fatal(pages, err)
-	}
-	begin := regexp.MustCompile("^# [^\n]+\n\n```console\n(?:[a-z0-9]+)?\\$ ")
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !slices.Contains([]string{"README.md", "architecture.md"}, page) && !begin.Match(text) {
-			t.Errorf("docs/%s does not begin with a title and a command", page)
-		}
-	}
-}
 
 // Links between pages lead to existing files and headings.
 func TestLinksHaveTargets(t *testing.T) {

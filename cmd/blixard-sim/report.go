@@ -26,10 +26,17 @@ type soakTotals struct {
 	faultsRuns, checksRuns map[string]int
 	used                   coverage.Fields
 	failed                 []sim.Result
+	// These fields count only the runs without a focused profile.
+	generalRuns                          int
+	generalFaultsRuns, generalChecksRuns map[string]int
 }
 
 func newTotal() soakTotals {
-	return soakTotals{faults: map[string]int{}, checks: map[string]int{}, faultsRuns: map[string]int{}, checksRuns: map[string]int{}, used: coverage.Fields{}}
+	return soakTotals{
+		faults: map[string]int{}, faultsRuns: map[string]int{}, generalFaultsRuns: map[string]int{},
+		checks: map[string]int{}, checksRuns: map[string]int{}, generalChecksRuns: map[string]int{},
+		used: coverage.Fields{},
+	}
 }
 
 func (t *soakTotals) addResult(r sim.Result) {
@@ -48,13 +55,28 @@ func (t *soakTotals) addResult(r sim.Result) {
 	if r.Failure != nil {
 		t.failed = append(t.failed, r)
 	}
+
+	if slices.Contains(focusedProfiles, r.Profile) {
+		return
+	}
+	t.generalRuns++
+	for name, n := range r.Faults {
+		t.generalFaultsRuns[name] += min(n, 1)
+	}
+	for name, n := range r.Checks {
+		t.generalChecksRuns[name] += min(n, 1)
+	}
 }
+
+// reachesOnePercent reports whether part is at least 1% of all, and not 0.
+func reachesOnePercent(part, all int) bool { return part > 0 && 100*part >= all }
 
 // enoughSeeds is the smallest soak for which a coverage of 1% is required.
 const enoughSeeds = 500
 
 // coverageGaps lists the faults and checkers that were never active. With enoughSeeds, it also lists
-// those active in less than 1% of the seeds, and unused fields.
+// those active in less than 1% of the seeds, and unused fields. The focused profiles disable most faults, so
+// 1% of the general seeds also suffices.
 //
 // The profile "migrating" instead requires each of check.MigrationProbes and migrationCheckers once.
 func (t *soakTotals) coverageGaps() (missing []string) {
@@ -71,18 +93,19 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 		}
 		return missing
 	}
-	look := func(what string, names []string, runs map[string]int) {
+	look := func(what string, names []string, runs, generalRuns map[string]int) {
 		for _, name := range names {
+			isFrequent := reachesOnePercent(runs[name], t.runs) || reachesOnePercent(generalRuns[name], t.generalRuns)
 			switch n := runs[name]; {
 			case n == 0:
 				missing = append(missing, "the "+what+" "+name+" was never active")
-			case t.runs >= enoughSeeds && 100*n < t.runs:
+			case t.runs >= enoughSeeds && !isFrequent:
 				missing = append(missing, fmt.Sprintf("the %s %s was active in %s of the seeds, and should be in 1%%", what, name, t.percentOfRuns(n)))
 			}
 		}
 	}
-	look("fault", fault.Required(), t.faultsRuns)
-	look("checker", check.Names, t.checksRuns)
+	look("fault", fault.Required(), t.faultsRuns, t.generalFaultsRuns)
+	look("checker", check.Names, t.checksRuns, t.generalChecksRuns)
 	if t.runs >= enoughSeeds {
 		for _, name := range t.used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))

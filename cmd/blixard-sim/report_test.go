@@ -81,3 +81,34 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 		t.Errorf("a soak of moves lacks %q", missing)
 	}
 }
+
+func TestFocusedSeedsDoNotMakeFaultRare(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		general, focused int // the seeds with the fault, of 500 each
+		wantGap          bool
+	}{
+		{name: "1% of the general seeds", general: 5},
+		{name: "1% of all seeds", focused: 10},
+		{name: "less than 1% of both", general: 4, focused: 5, wantGap: true},
+		{name: "no seed", wantGap: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			totals := newTotal()
+			for profile, withFault := range map[string]int{"swarm": c.general, "copies": c.focused} {
+				for i := range 500 {
+					result := sim.Result{Profile: profile}
+					if i < withFault {
+						result.Faults = map[string]int{"Echo": 1}
+					}
+					totals.addResult(result)
+				}
+			}
+
+			hasGap := slices.ContainsFunc(totals.coverageGaps(), func(gap string) bool { return strings.HasPrefix(gap, "the fault Echo ") })
+			if hasGap != c.wantGap {
+				t.Errorf("the fault is reported as too rare: %t, want %t", hasGap, c.wantGap)
+			}
+		})
+	}
+}

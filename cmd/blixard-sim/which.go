@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/sim"
@@ -24,7 +26,8 @@ func worldFlags(f *flag.FlagSet) *worldSelector {
 	w := &worldSelector{}
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
 	f.StringVar(&w.profile, "profile", "",
-		"kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
+		"kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults "+
+			"(default: for half of the seeds one of "+strings.Join(focusedProfiles, ", ")+"; for the others swarm or base)")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
 	f.StringVar(&w.until, "until", "", "stop after this number of events (1234) or at this simulated time (12.5s), without the final checks")
 	return w
@@ -61,13 +64,7 @@ func (w worldSelector) loadConfig(args []string) (cfg sim.Config, err error) {
 
 // seedConfig returns the configuration for a seed, with its profile and planted bug.
 func (w worldSelector) seedConfig() (sim.Config, error) {
-	profile := w.profile
-	if profile == "" {
-		profile = "swarm"
-		if w.seed%4 == 0 && w.mutant == "" {
-			profile = "base"
-		}
-	}
+	profile := cmp.Or(w.profile, defaultProfile(w.seed))
 	cfg, err := sim.Profile(profile, w.seed)
 	if err != nil || w.mutant == "" {
 		return cfg, err

@@ -1,4 +1,5 @@
-// Package testtier selects the tests that take too long for scripts/test.
+// Package testtier supports the tests of all packages that need more than a unit test: it selects those that take too
+// long for scripts/test, and has a [Disk] whose power can be cut.
 package testtier
 
 import (

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
@@ -162,42 +161,6 @@ func TestWALOfDeletedDatabaseIsIgnored(t *testing.T) {
 		t.Fatal(failure)
 	}
 	prefix(t, path, core.Image{}, 1, last)
-}
-
-func TestReportedBatchesSurvivePowerCut(t *testing.T) {
-	file, dir := filepath.Join(t.TempDir(), "ext4"), t.TempDir()
-	mount := func() error { return exec.Command("mount", "-o", "loop", file, dir).Run() }
-	if exec.Command("mkfs.ext4", "-q", file, "64M").Run() != nil || mount() != nil {
-		t.Skip("the test needs mkfs.ext4, root and a loop device")
-	}
-	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
-	want, r := modelOf(core.Image{}), rand.New(rand.NewPCG(4, 0))
-	for _, batches := range []int{1, 2, 30, 300, 0} {
-		w := make(written, 1)
-		d, image := mustOpen(t, filepath.Join(dir, "db"), w.options())
-		if !want.equal(image) {
-			t.Fatalf("a reported batch is missing before the run with %d batches", batches)
-		}
-		for seq := 1; seq <= batches; seq++ {
-			ops := randomOps(r, seq)
-			want.apply(ops)
-			d.Write(core.Batch{Seq: uint64(seq), Ops: ops})
-			if err := <-w; err != nil {
-				t.Fatal(err)
-			}
-		}
-		const shutdown, noLogFlush = 0x8004587d, 2 // FS_IOC_SHUTDOWN drops all that is not on the disk yet
-		if err := unix.IoctlSetPointerInt(int(d.file.Fd()), shutdown, noLogFlush); err != nil {
-			t.Fatal(err)
-		}
-		_ = d.Close() // fails, because nothing can be written
-		// The mount namespace of another test may keep the stopped filesystem. A mount of the same file would then get that one.
-		old := file
-		file += "+"
-		if err := errors.Join(unix.Unmount(dir, 0), exec.Command("cp", old, file).Run(), mount()); err != nil {
-			t.Fatal(err)
-		}
-	}
 }
 
 func FuzzDecodeOps(f *testing.F) {

@@ -1,14 +1,10 @@
 package runner
 
 import (
-	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -16,7 +12,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -31,9 +26,10 @@ func testPowerCut(t *testing.T, r rig) {
 	case testKVM() == kvm.No && !testtier.IsSlow():
 		t.Skip("two emulated boots: set BLIXARD_SLOW=1")
 	}
-	fs := newLoopFS(t, filepath.Join(r.cfg.StateDir, "host")) // next to the artifacts, as in a daemon
+	hostDisk := testtier.MountDisk(t, filepath.Join(r.cfg.StateDir, "host"), 2<<30) // next to the artifacts, as in a daemon
+	t.Cleanup(hostDisk.Unmount)
 	r.h.Close()
-	r.cfg.StateDir = fs.dir
+	r.cfg.StateDir = hostDisk.Dir
 	r.openHost()
 	t.Cleanup(func() { r.h.Close() })
 
@@ -49,11 +45,11 @@ func testPowerCut(t *testing.T, r rig) {
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")
 	r.h.Close()
-	fs.cutPower()
+	hostDisk.CutPower()
 	if err := shims.Sweep(r.h.paths.runOf(i.UID)); err != nil {
 		t.Fatal(err)
 	}
-	fs.remount()
+	hostDisk.PowerOn()
 
 	r.openHost()
 	i.Attempt = 2
@@ -69,44 +65,4 @@ func testPowerCut(t *testing.T, r rig) {
 	}
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
-}
-
-// loopFS is an ext4 in a file.
-type loopFS struct {
-	t          *testing.T
-	image, dir string
-}
-
-func newLoopFS(t *testing.T, dir string) loopFS {
-	fs := loopFS{t, filepath.Join(t.TempDir(), "image"), dir}
-	const script = `PATH=$PATH:/usr/sbin:/sbin; mkfs.ext4 -q "$1" 2G && mkdir "$2" && mount -o loop "$1" "$2"`
-	if out, err := exec.Command("sh", "-c", script, "sh", fs.image, fs.dir).CombinedOutput(); err != nil {
-		t.Skipf("no ext4 on a loop device: %v: %s", err, out)
-	}
-	t.Cleanup(func() { _ = unix.Unmount(fs.dir, unix.MNT_DETACH) })
-	return fs
-}
-
-// cutPower drops all data and metadata that the file system has not written yet.
-func (fs loopFS) cutPower() {
-	const shutdown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN
-	dir, err := os.Open(fs.dir)
-	if err != nil {
-		fs.t.Fatal(err)
-	}
-	defer dir.Close()
-	if err := unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush); err != nil {
-		fs.t.Fatal(err)
-	}
-}
-
-// remount mounts a copy of the image. The mount namespace of another test's VM may still have the
-// original, whose page cache would then survive.
-func (fs loopFS) remount() {
-	if err := errors.Join(hostfs.CopyFile(fs.t.Context(), fs.image, fs.image+"2"), unix.Unmount(fs.dir, unix.MNT_DETACH)); err != nil {
-		fs.t.Fatal(err)
-	}
-	if out, err := exec.Command("mount", "-o", "loop", fs.image+"2", fs.dir).CombinedOutput(); err != nil {
-		fs.t.Fatalf("mount: %v: %s", err, out)
-	}
 }

@@ -127,6 +127,7 @@ func TestReceivedDirectorySurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
 	from := t.TempDir()
 	mustSucceed(t, os.WriteFile(filepath.Join(from, "data.img"), []byte("received"), 0o600))
+	mustSucceed(t, os.Symlink("data.img", filepath.Join(from, "link"))) // the last entry, which has no sync of its own
 	var stream bytes.Buffer
 	mustSucceed(t, SendDirectory(t.Context(), from, &stream, func() error { return nil }))
 	to := filepath.Join(disk.Dir, "to")
@@ -135,5 +136,5 @@ func TestReceivedDirectorySurvivesPowerCut(t *testing.T) {
 	mustSucceed(t, ReceiveDirectory(to, &stream, nil))
 	powerCycle(disk)
 
-	wantFilePrefix(t, filepath.Join(to, "data.img"), "received")
+	wantFilePrefix(t, filepath.Join(to, "link"), "received")
 }

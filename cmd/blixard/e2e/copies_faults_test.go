@@ -103,13 +103,13 @@ func startMachines(t *testing.T, settings *logv1.Settings, images ...string) *da
 	dir := t.TempDir()
 	t.Cleanup(func() { // after the nodes have ended
 		for _, disk := range d.disks {
-			_ = disk.unmount() // it fails after a failed power cut
+			disk.Unmount()
 		}
 	})
 	d.overlay = newOverlay(t, threeHosts...)
 	for _, n := range d.nodes {
 		n.DataDir = filepath.Join(dir, n.Name)
-		d.disks[n] = newLoopDisk(t, n.DataDir, "64G")
+		d.disks[n] = newLoopDisk(t, n.DataDir, 64<<30)
 		d.prepareBoot(n)
 	}
 	d.startForImages(settings, images...)

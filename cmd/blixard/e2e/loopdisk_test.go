@@ -1,22 +1,18 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// loopDisk is an ext4 in a file. Unlike a killed process, it loses the page cache at a power cut.
-type loopDisk struct {
-	t          testing.TB
-	image, dir string
-}
+// loopDisk is the disk of a host. Unlike a killed process, it loses all caches at a power cut.
+type loopDisk struct{ *testtier.Disk }
 
 // runTool runs a program of e2fsprogs or util-linux.
 func runTool(args ...string) (string, error) {
@@ -28,55 +24,20 @@ func runTool(args ...string) (string, error) {
 }
 
 // newLoopDisk mounts a new file system at dir. The caller unmounts it.
-func newLoopDisk(t testing.TB, dir, size string) loopDisk {
+func newLoopDisk(t testing.TB, dir string, bytes int64) loopDisk {
 	t.Helper()
-	d := loopDisk{t, dir + ".ext4", dir}
-	if _, err := runTool("mkfs.ext4", "-q", "-m", "0", "-N", "20000", "-J", "size=32", d.image, size); err != nil {
-		t.Fatal(err)
-	}
-	d.mount()
-	return d
+	return loopDisk{testtier.MountDisk(t, dir, bytes)}
 }
 
-func (d loopDisk) mount() {
-	d.t.Helper()
-	_, err := runTool("mount", "-o", "loop,X-mount.mkdir", d.image, d.dir)
-	if err = errors.Join(err, os.Chmod(d.dir, 0o700)); err != nil {
-		d.t.Fatal(err)
-	}
-}
-
-// unmount also removes the mount point, which ends the copies of the mount in the namespaces of other VMs.
-func (d loopDisk) unmount() error {
-	return errors.Join(unix.Unmount(d.dir, unix.MNT_DETACH), os.Remove(d.dir))
-}
-
-// cutPower drops all that the file system has not written yet. No process may have its files open.
+// cutPower drops all that is not durable, and mounts the disk again. No process may have its files open.
 func (d loopDisk) cutPower() {
-	d.t.Helper()
-	const shutdown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN
-	unsynced := filepath.Join(d.dir, "unsynced")
-	orPanic(0, os.WriteFile(unsynced, []byte("lost"), 0o600))
-	dir := orPanic(os.Open(d.dir))
-	if err := errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush), dir.Close(), d.unmount()); err != nil {
-		d.t.Fatal(err)
-	}
-	eventually(d.t, time.Minute, "the release of "+d.image, func() error {
-		if devices, err := runTool("losetup", "-j", d.image); err != nil || devices != "" {
-			return fmt.Errorf("%s is in use: %w", devices, err)
-		}
-		return nil
-	})
-	d.mount()
-	if text, _ := os.ReadFile(unsynced); string(text) == "lost" {
-		d.t.Error("a write that was not synced has survived, so this power cut proves nothing")
-	}
-	_ = os.Remove(unsynced) // its name may have survived
+	d.CutPower()
+	d.PowerOn()
 }
 
 // fill uses all free space, and returns a function that releases it.
 func (d loopDisk) fill() (release func()) {
-	filler := orPanic(os.CreateTemp(d.dir, "filler"))
+	filler := orPanic(os.CreateTemp(d.Dir, "filler"))
 	defer filler.Close()
 	for at, size := int64(0), int64(1<<30); size >= 4096; {
 		if unix.Fallocate(int(filler.Fd()), 0, at, size) == nil {

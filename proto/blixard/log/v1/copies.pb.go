@@ -21,6 +21,179 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Resolution is what a verification does with a difference. The version that is overwritten is saved first.
+type Resolution int32
+
+const (
+	// The difference is only reported.
+	Resolution_RESOLUTION_UNSPECIFIED Resolution = 0
+	Resolution_RESOLUTION_KEEP_WRITER Resolution = 1
+	// A session whose guest has begun to read leaves this verification to the next session.
+	Resolution_RESOLUTION_KEEP_MIRROR Resolution = 2
+)
+
+// Enum value maps for Resolution.
+var (
+	Resolution_name = map[int32]string{
+		0: "RESOLUTION_UNSPECIFIED",
+		1: "RESOLUTION_KEEP_WRITER",
+		2: "RESOLUTION_KEEP_MIRROR",
+	}
+	Resolution_value = map[string]int32{
+		"RESOLUTION_UNSPECIFIED": 0,
+		"RESOLUTION_KEEP_WRITER": 1,
+		"RESOLUTION_KEEP_MIRROR": 2,
+	}
+)
+
+func (x Resolution) Enum() *Resolution {
+	p := new(Resolution)
+	*p = x
+	return p
+}
+
+func (x Resolution) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Resolution) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_copies_proto_enumTypes[0].Descriptor()
+}
+
+func (Resolution) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_copies_proto_enumTypes[0]
+}
+
+func (x Resolution) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Resolution.Descriptor instead.
+func (Resolution) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{0}
+}
+
+// CopyCondition is what a writer's session observes of a mirror.
+type CopyCondition int32
+
+const (
+	// The mirror is in sync, or the session has no result yet.
+	CopyCondition_COPY_CONDITION_UNSPECIFIED CopyCondition = 0
+	// The mirror is connected, and makes progress or is queued.
+	CopyCondition_COPY_CONDITION_CATCHING_UP CopyCondition = 1
+	// The mirror has answered nothing for some time.
+	CopyCondition_COPY_CONDITION_UNREACHABLE CopyCondition = 2
+	// The mirror answers, but does not catch up, or is dropped again and again.
+	CopyCondition_COPY_CONDITION_TOO_SLOW CopyCondition = 3
+	// The mirror lacks blocks that the writer can't read and no in-sync copy has. Another mirror would not help.
+	CopyCondition_COPY_CONDITION_WRITER_UNREADABLE CopyCondition = 4
+)
+
+// Enum value maps for CopyCondition.
+var (
+	CopyCondition_name = map[int32]string{
+		0: "COPY_CONDITION_UNSPECIFIED",
+		1: "COPY_CONDITION_CATCHING_UP",
+		2: "COPY_CONDITION_UNREACHABLE",
+		3: "COPY_CONDITION_TOO_SLOW",
+		4: "COPY_CONDITION_WRITER_UNREADABLE",
+	}
+	CopyCondition_value = map[string]int32{
+		"COPY_CONDITION_UNSPECIFIED":       0,
+		"COPY_CONDITION_CATCHING_UP":       1,
+		"COPY_CONDITION_UNREACHABLE":       2,
+		"COPY_CONDITION_TOO_SLOW":          3,
+		"COPY_CONDITION_WRITER_UNREADABLE": 4,
+	}
+)
+
+func (x CopyCondition) Enum() *CopyCondition {
+	p := new(CopyCondition)
+	*p = x
+	return p
+}
+
+func (x CopyCondition) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyCondition) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_copies_proto_enumTypes[1].Descriptor()
+}
+
+func (CopyCondition) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_copies_proto_enumTypes[1]
+}
+
+func (x CopyCondition) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyCondition.Descriptor instead.
+func (CopyCondition) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{1}
+}
+
+// FileFault is what a host has found wrong with the existing file of a volume.
+type FileFault int32
+
+const (
+	FileFault_FILE_FAULT_UNSPECIFIED FileFault = 0
+	// The file is smaller than it was.
+	FileFault_FILE_FAULT_SHRUNK FileFault = 1
+	// The copy is complete, but has gone back in time: see ReplicationOrder.confirmed.
+	FileFault_FILE_FAULT_OUTDATED FileFault = 2
+	// The disk does not answer.
+	FileFault_FILE_FAULT_HUNG FileFault = 3
+	// The disk has no free space.
+	FileFault_FILE_FAULT_FULL FileFault = 4
+)
+
+// Enum value maps for FileFault.
+var (
+	FileFault_name = map[int32]string{
+		0: "FILE_FAULT_UNSPECIFIED",
+		1: "FILE_FAULT_SHRUNK",
+		2: "FILE_FAULT_OUTDATED",
+		3: "FILE_FAULT_HUNG",
+		4: "FILE_FAULT_FULL",
+	}
+	FileFault_value = map[string]int32{
+		"FILE_FAULT_UNSPECIFIED": 0,
+		"FILE_FAULT_SHRUNK":      1,
+		"FILE_FAULT_OUTDATED":    2,
+		"FILE_FAULT_HUNG":        3,
+		"FILE_FAULT_FULL":        4,
+	}
+)
+
+func (x FileFault) Enum() *FileFault {
+	p := new(FileFault)
+	*p = x
+	return p
+}
+
+func (x FileFault) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FileFault) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_copies_proto_enumTypes[2].Descriptor()
+}
+
+func (FileFault) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_copies_proto_enumTypes[2]
+}
+
+func (x FileFault) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FileFault.Descriptor instead.
+func (FileFault) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{2}
+}
+
 type SetChangeKind int32
 
 const (
@@ -29,6 +202,10 @@ const (
 	SetChangeKind_SET_CHANGE_KIND_OPEN SetChangeKind = 1
 	SetChangeKind_SET_CHANGE_KIND_ADD  SetChangeKind = 2
 	SetChangeKind_SET_CHANGE_KIND_DROP SetChangeKind = 3
+	// The mirror has confirmed writes that the writer lacks. The session does not change that mirror.
+	SetChangeKind_SET_CHANGE_KIND_NEWER SetChangeKind = 4
+	// The verification of the mirror has ended.
+	SetChangeKind_SET_CHANGE_KIND_VERIFIED SetChangeKind = 5
 )
 
 // Enum value maps for SetChangeKind.
@@ -38,12 +215,16 @@ var (
 		1: "SET_CHANGE_KIND_OPEN",
 		2: "SET_CHANGE_KIND_ADD",
 		3: "SET_CHANGE_KIND_DROP",
+		4: "SET_CHANGE_KIND_NEWER",
+		5: "SET_CHANGE_KIND_VERIFIED",
 	}
 	SetChangeKind_value = map[string]int32{
 		"SET_CHANGE_KIND_UNSPECIFIED": 0,
 		"SET_CHANGE_KIND_OPEN":        1,
 		"SET_CHANGE_KIND_ADD":         2,
 		"SET_CHANGE_KIND_DROP":        3,
+		"SET_CHANGE_KIND_NEWER":       4,
+		"SET_CHANGE_KIND_VERIFIED":    5,
 	}
 )
 
@@ -58,11 +239,11 @@ func (x SetChangeKind) String() string {
 }
 
 func (SetChangeKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_copies_proto_enumTypes[0].Descriptor()
+	return file_blixard_log_v1_copies_proto_enumTypes[3].Descriptor()
 }
 
 func (SetChangeKind) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_copies_proto_enumTypes[0]
+	return &file_blixard_log_v1_copies_proto_enumTypes[3]
 }
 
 func (x SetChangeKind) Number() protoreflect.EnumNumber {
@@ -71,7 +252,7 @@ func (x SetChangeKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetChangeKind.Descriptor instead.
 func (SetChangeKind) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{0}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
 }
 
 // Replication is the state of a volume that has, or had, more than one copy. The copy on
@@ -92,7 +273,15 @@ type Replication struct {
 	// The host whose copy an operator has chosen in spite of a loss; 0: none.
 	RecoverFrom uint64 `protobuf:"varint,6,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
 	// The VM is starting from a snapshot, which replaces the writer's file. The order shows each mirror as retiring.
-	Restoring     bool `protobuf:"varint,7,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	Restoring bool `protobuf:"varint,7,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	// Each in-sync copy has had this checkpoint, so a copy with an earlier one has gone back in time. Unset: none is known.
+	Confirmed *Checkpoint `protobuf:"bytes,8,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The logged time at which confirmed was stored.
+	ConfirmedAt uint64 `protobuf:"varint,9,opt,name=confirmed_at,json=confirmedAt,proto3" json:"confirmed_at,omitempty"`
+	// The host whose version a user has chosen for the regions that differ; 0: no repair is under way.
+	RepairFrom uint64 `protobuf:"varint,10,opt,name=repair_from,json=repairFrom,proto3" json:"repair_from,omitempty"`
+	// As ReplicationReport.healed, of the newest session.
+	Healed        []*CopyID `protobuf:"bytes,11,rep,name=healed,proto3" json:"healed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,6 +365,270 @@ func (x *Replication) GetRestoring() bool {
 	return false
 }
 
+func (x *Replication) GetConfirmed() *Checkpoint {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *Replication) GetConfirmedAt() uint64 {
+	if x != nil {
+		return x.ConfirmedAt
+	}
+	return 0
+}
+
+func (x *Replication) GetRepairFrom() uint64 {
+	if x != nil {
+		return x.RepairFrom
+	}
+	return 0
+}
+
+func (x *Replication) GetHealed() []*CopyID {
+	if x != nil {
+		return x.Healed
+	}
+	return nil
+}
+
+// Checkpoint is a point in the history of a volume's writes. Checkpoints are ordered by epoch, and then by count.
+type Checkpoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Of the session that has taken the checkpoint.
+	Epoch *Incarnation `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Grows about once a second while the guest writes.
+	Count         uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Checkpoint) Reset() {
+	*x = Checkpoint{}
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Checkpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Checkpoint) ProtoMessage() {}
+
+func (x *Checkpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
+func (*Checkpoint) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Checkpoint) GetEpoch() *Incarnation {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *Checkpoint) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+// ActivityLog has the regions in which a copy may have changed after a checkpoint. It is a write-intent bitmap, as in
+// DRBD and Linux's md.
+type ActivityLog struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset: the log is incomplete.
+	Since *Checkpoint `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
+	// The size of a region. It doubles when the bitmap would exceed 2048 bytes.
+	RegionBytes uint64 `protobuf:"varint,2,opt,name=region_bytes,json=regionBytes,proto3" json:"region_bytes,omitempty"`
+	// A bit for each region, the first one in the lowest bit. Missing bytes are zero.
+	Bitmap        []byte `protobuf:"bytes,3,opt,name=bitmap,proto3" json:"bitmap,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ActivityLog) Reset() {
+	*x = ActivityLog{}
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ActivityLog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ActivityLog) ProtoMessage() {}
+
+func (x *ActivityLog) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ActivityLog.ProtoReflect.Descriptor instead.
+func (*ActivityLog) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ActivityLog) GetSince() *Checkpoint {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *ActivityLog) GetRegionBytes() uint64 {
+	if x != nil {
+		return x.RegionBytes
+	}
+	return 0
+}
+
+func (x *ActivityLog) GetBitmap() []byte {
+	if x != nil {
+		return x.Bitmap
+	}
+	return nil
+}
+
+// Extent is a range of a volume, in bytes.
+type Extent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length        uint64                 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Extent) Reset() {
+	*x = Extent{}
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Extent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Extent) ProtoMessage() {}
+
+func (x *Extent) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Extent.ProtoReflect.Descriptor instead.
+func (*Extent) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Extent) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Extent) GetLength() uint64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+// Verification is the order to compare an in-sync mirror with the writer: a scrub.
+type Verification struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The log index of the order.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The ranges to compare; empty: the whole volume.
+	Extents       []*Extent  `protobuf:"bytes,2,rep,name=extents,proto3" json:"extents,omitempty"`
+	Resolution    Resolution `protobuf:"varint,3,opt,name=resolution,proto3,enum=blixard.log.v1.Resolution" json:"resolution,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Verification) Reset() {
+	*x = Verification{}
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Verification) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Verification) ProtoMessage() {}
+
+func (x *Verification) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Verification.ProtoReflect.Descriptor instead.
+func (*Verification) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Verification) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Verification) GetExtents() []*Extent {
+	if x != nil {
+		return x.Extents
+	}
+	return nil
+}
+
+func (x *Verification) GetResolution() Resolution {
+	if x != nil {
+		return x.Resolution
+	}
+	return Resolution_RESOLUTION_UNSPECIFIED
+}
+
 // Mirror is the part of a VolumeCopy that receives the writes of a replicated volume.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -193,15 +646,33 @@ type Mirror struct {
 	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	// The logged time since which the host does not respond or reports an error; 0: neither.
 	AbsentSince uint64 `protobuf:"varint,7,opt,name=absent_since,json=absentSince,proto3" json:"absent_since,omitempty"`
-	// Without in_sync: how much of the volume the copy is known to have, 0 to 100.
-	Percent       uint32 `protobuf:"varint,8,opt,name=percent,proto3" json:"percent,omitempty"`
+	// See CopyProgress.
+	Percent   uint32        `protobuf:"varint,8,opt,name=percent,proto3" json:"percent,omitempty"`
+	Condition CopyCondition `protobuf:"varint,9,opt,name=condition,proto3,enum=blixard.log.v1.CopyCondition" json:"condition,omitempty"`
+	// From the last report of its host.
+	Fault FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
+	// The log index at which the copy has last joined the set.
+	JoinedRevision uint64 `protobuf:"varint,11,opt,name=joined_revision,json=joinedRevision,proto3" json:"joined_revision,omitempty"`
+	// Without in_sync: the writer's checkpoint when the copy left the set. A copy that has a later confirmed one has
+	// writes that the writer has lost. Unset: the next proposal sets it.
+	LeftAt *Checkpoint `protobuf:"bytes,12,opt,name=left_at,json=leftAt,proto3" json:"left_at,omitempty"`
+	// A recovery or a restore has chosen another history than this copy's, so its label says nothing until it joins the set.
+	Superseded bool `protobuf:"varint,13,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	// The catch-up waits, because the host has enough others.
+	Queued bool `protobuf:"varint,14,opt,name=queued,proto3" json:"queued,omitempty"`
+	// With in_sync: the comparison that is under way; unset: none.
+	Verification *Verification `protobuf:"bytes,15,opt,name=verification,proto3" json:"verification,omitempty"`
+	// The logged time at which the copy was last compared completely.
+	VerifiedAt uint64 `protobuf:"varint,16,opt,name=verified_at,json=verifiedAt,proto3" json:"verified_at,omitempty"`
+	// The ranges in which the copy may differ from the writer although it lacks no write; ascending, at most 64.
+	Differences   []*Extent `protobuf:"bytes,17,rep,name=differences,proto3" json:"differences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -213,7 +684,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -226,7 +697,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Mirror) GetInSync() bool {
@@ -285,6 +756,69 @@ func (x *Mirror) GetPercent() uint32 {
 	return 0
 }
 
+func (x *Mirror) GetCondition() CopyCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return CopyCondition_COPY_CONDITION_UNSPECIFIED
+}
+
+func (x *Mirror) GetFault() FileFault {
+	if x != nil {
+		return x.Fault
+	}
+	return FileFault_FILE_FAULT_UNSPECIFIED
+}
+
+func (x *Mirror) GetJoinedRevision() uint64 {
+	if x != nil {
+		return x.JoinedRevision
+	}
+	return 0
+}
+
+func (x *Mirror) GetLeftAt() *Checkpoint {
+	if x != nil {
+		return x.LeftAt
+	}
+	return nil
+}
+
+func (x *Mirror) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
+func (x *Mirror) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
+}
+
+func (x *Mirror) GetVerification() *Verification {
+	if x != nil {
+		return x.Verification
+	}
+	return nil
+}
+
+func (x *Mirror) GetVerifiedAt() uint64 {
+	if x != nil {
+		return x.VerifiedAt
+	}
+	return 0
+}
+
+func (x *Mirror) GetDifferences() []*Extent {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
+}
+
 // CopyID identifies one file of a volume. A new file on the same host has another id.
 type CopyID struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -297,7 +831,7 @@ type CopyID struct {
 
 func (x *CopyID) Reset() {
 	*x = CopyID{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -309,7 +843,7 @@ func (x *CopyID) String() string {
 func (*CopyID) ProtoMessage() {}
 
 func (x *CopyID) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -322,7 +856,7 @@ func (x *CopyID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyID.ProtoReflect.Descriptor instead.
 func (*CopyID) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CopyID) GetNodeId() uint64 {
@@ -353,14 +887,24 @@ type CopyLabel struct {
 	// All copies that may have been in the set at the end of that epoch, at most 8.
 	Members []*CopyID `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
 	// The copy is catching up, so its content may be of no single moment.
-	Partial       bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
+	// The file has durably had this size; 0: not known.
+	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The copy has durably all writes up to this checkpoint; unset: the copy has never been complete.
+	Checkpoint *Checkpoint `protobuf:"bytes,8,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	// All in-sync copies have had this checkpoint.
+	Confirmed *Checkpoint `protobuf:"bytes,9,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// Reports omit the log.
+	Log *ActivityLog `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`
+	// For a mirror: the number of the last flush of the session that was recorded here.
+	Mark          uint64 `protobuf:"varint,11,opt,name=mark,proto3" json:"mark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyLabel) Reset() {
 	*x = CopyLabel{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -372,7 +916,7 @@ func (x *CopyLabel) String() string {
 func (*CopyLabel) ProtoMessage() {}
 
 func (x *CopyLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -385,7 +929,7 @@ func (x *CopyLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyLabel.ProtoReflect.Descriptor instead.
 func (*CopyLabel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyLabel) GetEpoch() *Incarnation {
@@ -430,6 +974,41 @@ func (x *CopyLabel) GetPartial() bool {
 	return false
 }
 
+func (x *CopyLabel) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *CopyLabel) GetCheckpoint() *Checkpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *CopyLabel) GetConfirmed() *Checkpoint {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *CopyLabel) GetLog() *ActivityLog {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+func (x *CopyLabel) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
+	}
+	return 0
+}
+
 // FoundCopy is a copy that a host has reported after a restore.
 type FoundCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -444,7 +1023,7 @@ type FoundCopy struct {
 
 func (x *FoundCopy) Reset() {
 	*x = FoundCopy{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +1035,7 @@ func (x *FoundCopy) String() string {
 func (*FoundCopy) ProtoMessage() {}
 
 func (x *FoundCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +1048,7 @@ func (x *FoundCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundCopy.ProtoReflect.Descriptor instead.
 func (*FoundCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FoundCopy) GetId() *CopyID {
@@ -500,22 +1079,28 @@ func (x *FoundCopy) GetSizeMib() uint64 {
 	return 0
 }
 
-// SetChange is a writer's proposal. The cluster ignores one with an outdated version.
+// SetChange is a writer's proposal. The cluster ignores an Add with an outdated version.
 type SetChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  SetChangeKind          `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.SetChangeKind" json:"kind,omitempty"`
 	// ReplicationOrder.version.
 	Version    uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	SessionKey []byte `protobuf:"bytes,3,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
-	// The copy to add or to drop.
-	Id            *CopyID `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
+	// The mirror that the proposal is about.
+	Id *CopyID `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
+	// From the writer's label. With NEWER, confirmed is from the mirror's.
+	Checkpoint *Checkpoint `protobuf:"bytes,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	Confirmed  *Checkpoint `protobuf:"bytes,6,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// With VERIFIED: Verification.id, and the ranges that still differ; ascending, at most 64.
+	Verification  uint64    `protobuf:"varint,7,opt,name=verification,proto3" json:"verification,omitempty"`
+	Differences   []*Extent `protobuf:"bytes,8,rep,name=differences,proto3" json:"differences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetChange) Reset() {
 	*x = SetChange{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +1112,7 @@ func (x *SetChange) String() string {
 func (*SetChange) ProtoMessage() {}
 
 func (x *SetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +1125,7 @@ func (x *SetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetChange.ProtoReflect.Descriptor instead.
 func (*SetChange) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetChange) GetKind() SetChangeKind {
@@ -571,19 +1156,48 @@ func (x *SetChange) GetId() *CopyID {
 	return nil
 }
 
-// CopyProgress is how much of a volume a copy is known to have.
+func (x *SetChange) GetCheckpoint() *Checkpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *SetChange) GetConfirmed() *Checkpoint {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *SetChange) GetVerification() uint64 {
+	if x != nil {
+		return x.Verification
+	}
+	return 0
+}
+
+func (x *SetChange) GetDifferences() []*Extent {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
+}
+
+// CopyProgress is what a session reports about a mirror.
 type CopyProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    *CopyID                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// 0 to 100.
-	Percent       uint32 `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
+	// 0 to 100: how much of the volume the copy is known to have. For an in-sync copy, how much of its verification is done.
+	Percent       uint32        `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
+	Condition     CopyCondition `protobuf:"varint,3,opt,name=condition,proto3,enum=blixard.log.v1.CopyCondition" json:"condition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +1209,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +1222,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CopyProgress) GetId() *CopyID {
@@ -625,6 +1239,13 @@ func (x *CopyProgress) GetPercent() uint32 {
 	return 0
 }
 
+func (x *CopyProgress) GetCondition() CopyCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return CopyCondition_COPY_CONDITION_UNSPECIFIED
+}
+
 // ReplicationReport is the part of a VolumeReport about a copy that has a label.
 type ReplicationReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -633,15 +1254,19 @@ type ReplicationReport struct {
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The proposal that the session on this host waits for; unset: none.
 	Change *SetChange `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
-	// From that session: the copies that are catching up.
-	Progress      []*CopyProgress `protobuf:"bytes,4,rep,name=progress,proto3" json:"progress,omitempty"`
+	// From that session: the mirrors that have a condition, or are being verified.
+	Progress []*CopyProgress `protobuf:"bytes,4,rep,name=progress,proto3" json:"progress,omitempty"`
+	// From that session: the copies on which it has replaced unreadable blocks.
+	Healed []*CopyID `protobuf:"bytes,5,rep,name=healed,proto3" json:"healed,omitempty"`
+	// A session runs on this host, so the label's checkpoints keep growing.
+	InSession     bool `protobuf:"varint,6,opt,name=in_session,json=inSession,proto3" json:"in_session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicationReport) Reset() {
 	*x = ReplicationReport{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +1278,7 @@ func (x *ReplicationReport) String() string {
 func (*ReplicationReport) ProtoMessage() {}
 
 func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +1291,7 @@ func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationReport.ProtoReflect.Descriptor instead.
 func (*ReplicationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplicationReport) GetLabel() *CopyLabel {
@@ -697,6 +1322,20 @@ func (x *ReplicationReport) GetProgress() []*CopyProgress {
 	return nil
 }
 
+func (x *ReplicationReport) GetHealed() []*CopyID {
+	if x != nil {
+		return x.Healed
+	}
+	return nil
+}
+
+func (x *ReplicationReport) GetInSession() bool {
+	if x != nil {
+		return x.InSession
+	}
+	return false
+}
+
 // ReplicationOrder is the part of a VolumeOrder for a replicated volume. A guest may write such a
 // volume only through a session.
 type ReplicationOrder struct {
@@ -717,14 +1356,16 @@ type ReplicationOrder struct {
 	// For the writer: the limit for sending data to a copy outside the set.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,8,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
 	// For a mirror: the files that the volume's VM needs for a start.
-	Prefetch      []*ArtifactSource `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
+	Prefetch []*ArtifactSource `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
+	// For an in-sync copy: see Replication.
+	Confirmed     *Checkpoint `protobuf:"bytes,10,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicationOrder) Reset() {
 	*x = ReplicationOrder{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -736,7 +1377,7 @@ func (x *ReplicationOrder) String() string {
 func (*ReplicationOrder) ProtoMessage() {}
 
 func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -749,7 +1390,7 @@ func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationOrder.ProtoReflect.Descriptor instead.
 func (*ReplicationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReplicationOrder) GetGeneration() uint64 {
@@ -815,6 +1456,13 @@ func (x *ReplicationOrder) GetPrefetch() []*ArtifactSource {
 	return nil
 }
 
+func (x *ReplicationOrder) GetConfirmed() *Checkpoint {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
 // CopyPeer is a mirror, as its writer needs it.
 type CopyPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -826,14 +1474,22 @@ type CopyPeer struct {
 	InSync   bool   `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	Retiring bool   `protobuf:"varint,5,opt,name=retiring,proto3" json:"retiring,omitempty"`
 	// The mirror is in the set, and has reported an error.
-	Failing       bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Failing bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
+	// See Mirror.
+	LeftAt       *Checkpoint   `protobuf:"bytes,7,opt,name=left_at,json=leftAt,proto3" json:"left_at,omitempty"`
+	Superseded   bool          `protobuf:"varint,8,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	Queued       bool          `protobuf:"varint,9,opt,name=queued,proto3" json:"queued,omitempty"`
+	Verification *Verification `protobuf:"bytes,10,opt,name=verification,proto3" json:"verification,omitempty"`
+	Differences  []*Extent     `protobuf:"bytes,11,rep,name=differences,proto3" json:"differences,omitempty"`
+	// A user accepts this mirror's version of the blocks that the writer can't read, although it may be outdated.
+	FillsUnreadable bool `protobuf:"varint,12,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CopyPeer) Reset() {
 	*x = CopyPeer{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +1501,7 @@ func (x *CopyPeer) String() string {
 func (*CopyPeer) ProtoMessage() {}
 
 func (x *CopyPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +1514,7 @@ func (x *CopyPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyPeer.ProtoReflect.Descriptor instead.
 func (*CopyPeer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CopyPeer) GetId() *CopyID {
@@ -903,6 +1559,48 @@ func (x *CopyPeer) GetFailing() bool {
 	return false
 }
 
+func (x *CopyPeer) GetLeftAt() *Checkpoint {
+	if x != nil {
+		return x.LeftAt
+	}
+	return nil
+}
+
+func (x *CopyPeer) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
+func (x *CopyPeer) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
+}
+
+func (x *CopyPeer) GetVerification() *Verification {
+	if x != nil {
+		return x.Verification
+	}
+	return nil
+}
+
+func (x *CopyPeer) GetDifferences() []*Extent {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
+}
+
+func (x *CopyPeer) GetFillsUnreadable() bool {
+	if x != nil {
+		return x.FillsUnreadable
+	}
+	return false
+}
+
 type ArtifactSource struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Artifact *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
@@ -914,7 +1612,7 @@ type ArtifactSource struct {
 
 func (x *ArtifactSource) Reset() {
 	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +1624,7 @@ func (x *ArtifactSource) String() string {
 func (*ArtifactSource) ProtoMessage() {}
 
 func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,7 +1637,7 @@ func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
 func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ArtifactSource) GetArtifact() *Artifact {
@@ -960,7 +1658,7 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\"\x83\x02\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\"\xb1\x03\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
@@ -969,7 +1667,30 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\tsearching\x18\x04 \x01(\bR\tsearching\x12/\n" +
 	"\x05found\x18\x05 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\x12!\n" +
 	"\frecover_from\x18\x06 \x01(\x04R\vrecoverFrom\x12\x1c\n" +
-	"\trestoring\x18\a \x01(\bR\trestoring\"\xd0\x01\n" +
+	"\trestoring\x18\a \x01(\bR\trestoring\x128\n" +
+	"\tconfirmed\x18\b \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12!\n" +
+	"\fconfirmed_at\x18\t \x01(\x04R\vconfirmedAt\x12\x1f\n" +
+	"\vrepair_from\x18\n" +
+	" \x01(\x04R\n" +
+	"repairFrom\x12.\n" +
+	"\x06healed\x18\v \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\"U\n" +
+	"\n" +
+	"Checkpoint\x121\n" +
+	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"z\n" +
+	"\vActivityLog\x120\n" +
+	"\x05since\x18\x01 \x01(\v2\x1a.blixard.log.v1.CheckpointR\x05since\x12!\n" +
+	"\fregion_bytes\x18\x02 \x01(\x04R\vregionBytes\x12\x16\n" +
+	"\x06bitmap\x18\x03 \x01(\fR\x06bitmap\"8\n" +
+	"\x06Extent\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x16\n" +
+	"\x06length\x18\x02 \x01(\x04R\x06length\"\x8c\x01\n" +
+	"\fVerification\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x120\n" +
+	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
+	"\n" +
+	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
+	"resolution\"\xf1\x04\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
 	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +
@@ -978,36 +1699,68 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\bretiring\x18\x05 \x01(\bR\bretiring\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12!\n" +
 	"\fabsent_since\x18\a \x01(\x04R\vabsentSince\x12\x18\n" +
-	"\apercent\x18\b \x01(\rR\apercent\"5\n" +
+	"\apercent\x18\b \x01(\rR\apercent\x12;\n" +
+	"\tcondition\x18\t \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\x12/\n" +
+	"\x05fault\x18\n" +
+	" \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\x12'\n" +
+	"\x0fjoined_revision\x18\v \x01(\x04R\x0ejoinedRevision\x123\n" +
+	"\aleft_at\x18\f \x01(\v2\x1a.blixard.log.v1.CheckpointR\x06leftAt\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\r \x01(\bR\n" +
+	"superseded\x12\x16\n" +
+	"\x06queued\x18\x0e \x01(\bR\x06queued\x12@\n" +
+	"\fverification\x18\x0f \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x12\x1f\n" +
+	"\vverified_at\x18\x10 \x01(\x04R\n" +
+	"verifiedAt\x128\n" +
+	"\vdifferences\x18\x11 \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\x8c\x02\n" +
+	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xe4\x03\n" +
 	"\tCopyLabel\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x125\n" +
 	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x12\x16\n" +
 	"\x06closed\x18\x03 \x01(\bR\x06closed\x121\n" +
 	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x120\n" +
 	"\amembers\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\amembers\x12\x18\n" +
-	"\apartial\x18\x06 \x01(\bR\apartial\"\x91\x01\n" +
+	"\apartial\x18\x06 \x01(\bR\apartial\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12:\n" +
+	"\n" +
+	"checkpoint\x18\b \x01(\v2\x1a.blixard.log.v1.CheckpointR\n" +
+	"checkpoint\x128\n" +
+	"\tconfirmed\x18\t \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12-\n" +
+	"\x03log\x18\n" +
+	" \x01(\v2\x1b.blixard.log.v1.ActivityLogR\x03log\x12\x12\n" +
+	"\x04mark\x18\v \x01(\x04R\x04mark\"\x91\x01\n" +
 	"\tFoundCopy\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12/\n" +
 	"\x05label\x18\x02 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x19\n" +
-	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xa1\x01\n" +
+	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xf5\x02\n" +
 	"\tSetChange\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.blixard.log.v1.SetChangeKindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1f\n" +
 	"\vsession_key\x18\x03 \x01(\fR\n" +
 	"sessionKey\x12&\n" +
-	"\x02id\x18\x04 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\"P\n" +
+	"\x02id\x18\x04 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12:\n" +
+	"\n" +
+	"checkpoint\x18\x05 \x01(\v2\x1a.blixard.log.v1.CheckpointR\n" +
+	"checkpoint\x128\n" +
+	"\tconfirmed\x18\x06 \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12\"\n" +
+	"\fverification\x18\a \x01(\x04R\fverification\x128\n" +
+	"\vdifferences\x18\b \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\"\x8d\x01\n" +
 	"\fCopyProgress\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
-	"\apercent\x18\x02 \x01(\rR\apercent\"\xc3\x01\n" +
+	"\apercent\x18\x02 \x01(\rR\apercent\x12;\n" +
+	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\x92\x02\n" +
 	"\x11ReplicationReport\x12/\n" +
 	"\x05label\x18\x01 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x121\n" +
 	"\x06change\x18\x03 \x01(\v2\x19.blixard.log.v1.SetChangeR\x06change\x128\n" +
-	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\"\x86\x03\n" +
+	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12.\n" +
+	"\x06healed\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\x12\x1d\n" +
+	"\n" +
+	"in_session\x18\x06 \x01(\bR\tinSession\"\xc0\x03\n" +
 	"\x10ReplicationOrder\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1020,22 +1773,52 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x06writer\x18\x06 \x01(\bR\x06writer\x12.\n" +
 	"\x05peers\x18\a \x03(\v2\x18.blixard.log.v1.CopyPeerR\x05peers\x128\n" +
 	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
-	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\"\xad\x01\n" +
+	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\x128\n" +
+	"\tconfirmed\x18\n" +
+	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\"\xc1\x03\n" +
 	"\bCopyPeer\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1a\n" +
 	"\bretiring\x18\x05 \x01(\bR\bretiring\x12\x18\n" +
-	"\afailing\x18\x06 \x01(\bR\afailing\"d\n" +
+	"\afailing\x18\x06 \x01(\bR\afailing\x123\n" +
+	"\aleft_at\x18\a \x01(\v2\x1a.blixard.log.v1.CheckpointR\x06leftAt\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\b \x01(\bR\n" +
+	"superseded\x12\x16\n" +
+	"\x06queued\x18\t \x01(\bR\x06queued\x12@\n" +
+	"\fverification\x18\n" +
+	" \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x128\n" +
+	"\vdifferences\x18\v \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x12)\n" +
+	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\"d\n" +
 	"\x0eArtifactSource\x124\n" +
 	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\bartifact\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses*}\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses*`\n" +
+	"\n" +
+	"Resolution\x12\x1a\n" +
+	"\x16RESOLUTION_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16RESOLUTION_KEEP_WRITER\x10\x01\x12\x1a\n" +
+	"\x16RESOLUTION_KEEP_MIRROR\x10\x02*\xb2\x01\n" +
+	"\rCopyCondition\x12\x1e\n" +
+	"\x1aCOPY_CONDITION_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aCOPY_CONDITION_CATCHING_UP\x10\x01\x12\x1e\n" +
+	"\x1aCOPY_CONDITION_UNREACHABLE\x10\x02\x12\x1b\n" +
+	"\x17COPY_CONDITION_TOO_SLOW\x10\x03\x12$\n" +
+	" COPY_CONDITION_WRITER_UNREADABLE\x10\x04*\x81\x01\n" +
+	"\tFileFault\x12\x1a\n" +
+	"\x16FILE_FAULT_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11FILE_FAULT_SHRUNK\x10\x01\x12\x17\n" +
+	"\x13FILE_FAULT_OUTDATED\x10\x02\x12\x13\n" +
+	"\x0fFILE_FAULT_HUNG\x10\x03\x12\x13\n" +
+	"\x0fFILE_FAULT_FULL\x10\x04*\xb6\x01\n" +
 	"\rSetChangeKind\x12\x1f\n" +
 	"\x1bSET_CHANGE_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14SET_CHANGE_KIND_OPEN\x10\x01\x12\x17\n" +
 	"\x13SET_CHANGE_KIND_ADD\x10\x02\x12\x18\n" +
-	"\x14SET_CHANGE_KIND_DROP\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x14SET_CHANGE_KIND_DROP\x10\x03\x12\x19\n" +
+	"\x15SET_CHANGE_KIND_NEWER\x10\x04\x12\x1c\n" +
+	"\x18SET_CHANGE_KIND_VERIFIED\x10\x05B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_copies_proto_rawDescOnce sync.Once
@@ -1049,50 +1832,80 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_copies_proto_rawDescData
 }
 
-var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
-	(SetChangeKind)(0),        // 0: blixard.log.v1.SetChangeKind
-	(*Replication)(nil),       // 1: blixard.log.v1.Replication
-	(*Mirror)(nil),            // 2: blixard.log.v1.Mirror
-	(*CopyID)(nil),            // 3: blixard.log.v1.CopyID
-	(*CopyLabel)(nil),         // 4: blixard.log.v1.CopyLabel
-	(*FoundCopy)(nil),         // 5: blixard.log.v1.FoundCopy
-	(*SetChange)(nil),         // 6: blixard.log.v1.SetChange
-	(*CopyProgress)(nil),      // 7: blixard.log.v1.CopyProgress
-	(*ReplicationReport)(nil), // 8: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),  // 9: blixard.log.v1.ReplicationOrder
-	(*CopyPeer)(nil),          // 10: blixard.log.v1.CopyPeer
-	(*ArtifactSource)(nil),    // 11: blixard.log.v1.ArtifactSource
-	(*Incarnation)(nil),       // 12: blixard.log.v1.Incarnation
-	(*Artifact)(nil),          // 13: blixard.log.v1.Artifact
+	(Resolution)(0),           // 0: blixard.log.v1.Resolution
+	(CopyCondition)(0),        // 1: blixard.log.v1.CopyCondition
+	(FileFault)(0),            // 2: blixard.log.v1.FileFault
+	(SetChangeKind)(0),        // 3: blixard.log.v1.SetChangeKind
+	(*Replication)(nil),       // 4: blixard.log.v1.Replication
+	(*Checkpoint)(nil),        // 5: blixard.log.v1.Checkpoint
+	(*ActivityLog)(nil),       // 6: blixard.log.v1.ActivityLog
+	(*Extent)(nil),            // 7: blixard.log.v1.Extent
+	(*Verification)(nil),      // 8: blixard.log.v1.Verification
+	(*Mirror)(nil),            // 9: blixard.log.v1.Mirror
+	(*CopyID)(nil),            // 10: blixard.log.v1.CopyID
+	(*CopyLabel)(nil),         // 11: blixard.log.v1.CopyLabel
+	(*FoundCopy)(nil),         // 12: blixard.log.v1.FoundCopy
+	(*SetChange)(nil),         // 13: blixard.log.v1.SetChange
+	(*CopyProgress)(nil),      // 14: blixard.log.v1.CopyProgress
+	(*ReplicationReport)(nil), // 15: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),  // 16: blixard.log.v1.ReplicationOrder
+	(*CopyPeer)(nil),          // 17: blixard.log.v1.CopyPeer
+	(*ArtifactSource)(nil),    // 18: blixard.log.v1.ArtifactSource
+	(*Incarnation)(nil),       // 19: blixard.log.v1.Incarnation
+	(*Artifact)(nil),          // 20: blixard.log.v1.Artifact
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
-	12, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
-	5,  // 1: blixard.log.v1.Replication.found:type_name -> blixard.log.v1.FoundCopy
-	12, // 2: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	12, // 3: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	12, // 4: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	3,  // 5: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
-	3,  // 6: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
-	4,  // 7: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
-	0,  // 8: blixard.log.v1.SetChange.kind:type_name -> blixard.log.v1.SetChangeKind
-	3,  // 9: blixard.log.v1.SetChange.id:type_name -> blixard.log.v1.CopyID
-	3,  // 10: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
-	4,  // 11: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
-	6,  // 12: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.SetChange
-	7,  // 13: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	12, // 14: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	3,  // 15: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
-	10, // 16: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
-	11, // 17: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
-	3,  // 18: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
-	13, // 19: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
+	12, // 1: blixard.log.v1.Replication.found:type_name -> blixard.log.v1.FoundCopy
+	5,  // 2: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 3: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
+	19, // 4: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
+	5,  // 5: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
+	7,  // 6: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
+	0,  // 7: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
+	1,  // 8: blixard.log.v1.Mirror.condition:type_name -> blixard.log.v1.CopyCondition
+	2,  // 9: blixard.log.v1.Mirror.fault:type_name -> blixard.log.v1.FileFault
+	5,  // 10: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 11: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
+	7,  // 12: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
+	19, // 13: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	19, // 14: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	19, // 15: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
+	10, // 16: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
+	5,  // 17: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 18: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
+	6,  // 19: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
+	10, // 20: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
+	11, // 21: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
+	3,  // 22: blixard.log.v1.SetChange.kind:type_name -> blixard.log.v1.SetChangeKind
+	10, // 23: blixard.log.v1.SetChange.id:type_name -> blixard.log.v1.CopyID
+	5,  // 24: blixard.log.v1.SetChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 25: blixard.log.v1.SetChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 26: blixard.log.v1.SetChange.differences:type_name -> blixard.log.v1.Extent
+	10, // 27: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
+	1,  // 28: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
+	11, // 29: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
+	13, // 30: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.SetChange
+	14, // 31: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
+	10, // 32: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
+	19, // 33: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	10, // 34: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
+	17, // 35: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
+	18, // 36: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	5,  // 37: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 38: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
+	5,  // 39: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 40: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
+	7,  // 41: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
+	20, // 42: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	43, // [43:43] is the sub-list for method output_type
+	43, // [43:43] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }
@@ -1106,8 +1919,8 @@ func file_blixard_log_v1_copies_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_copies_proto_rawDesc), len(file_blixard_log_v1_copies_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   11,
+			NumEnums:      4,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

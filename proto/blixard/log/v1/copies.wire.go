@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-2324) + uint(2324-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4699) + uint(4699-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -34,6 +34,18 @@ func (x *Replication) sizeWire() (n int) {
 	if x.Restoring {
 		n += 1 + 1
 	}
+	if x.Confirmed != nil {
+		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+	}
+	if x.ConfirmedAt != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ConfirmedAt))
+	}
+	if x.RepairFrom != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RepairFrom))
+	}
+	for _, v := range x.Healed {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -43,6 +55,30 @@ func (x *Replication) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Healed) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Healed[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 90)
+	}
+	if x.RepairFrom != 0 {
+		i = putVarint(b, i, uint64(x.RepairFrom))
+		i = putVarint(b, i, 80)
+	}
+	if x.ConfirmedAt != 0 {
+		i = putVarint(b, i, uint64(x.ConfirmedAt))
+		i = putVarint(b, i, 72)
+	}
+	if x.Confirmed != nil {
+		{
+			end := i
+			i = x.Confirmed.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 66)
+	}
 	if x.Restoring {
 		i = putBool(b, i, x.Restoring)
 		i = putVarint(b, i, 56)
@@ -102,6 +138,15 @@ func (x *Replication) readWire(r reader) {
 			x.RecoverFrom = uint64(r.varint())
 		case 56:
 			x.Restoring = r.varint() != 0
+		case 66:
+			r.require(x.Confirmed == nil)
+			x.Confirmed = readInto(new(Checkpoint), r.nested())
+		case 72:
+			x.ConfirmedAt = uint64(r.varint())
+		case 80:
+			x.RepairFrom = uint64(r.varint())
+		case 90:
+			x.Healed = append(x.Healed, readInto(new(CopyID), r.nested()))
 		default:
 			r.require(false)
 		}
@@ -120,6 +165,10 @@ func (x *Replication) shallow() *Replication {
 		Found:         cloneList(x.Found),
 		RecoverFrom:   x.RecoverFrom,
 		Restoring:     x.Restoring,
+		Confirmed:     x.Confirmed,
+		ConfirmedAt:   x.ConfirmedAt,
+		RepairFrom:    x.RepairFrom,
+		Healed:        cloneList(x.Healed),
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -133,6 +182,10 @@ func (x *Replication) clone() *Replication {
 	x.Key = cloneList(x.Key)
 	for i, v := range x.Found {
 		x.Found[i] = v.clone()
+	}
+	x.Confirmed = x.Confirmed.clone()
+	for i, v := range x.Healed {
+		x.Healed[i] = v.clone()
 	}
 	return x
 }
@@ -149,12 +202,353 @@ func (x *Replication) equal(y *Replication) bool {
 			return false
 		}
 	}
+	if len(x.Healed) != len(y.Healed) {
+		return false
+	}
+	for i, v := range x.Healed {
+		if !(v.equal(y.Healed[i])) {
+			return false
+		}
+	}
 	return x.Epoch.equal(y.Epoch) &&
 		equalList(x.SessionKey, y.SessionKey) &&
 		equalList(x.Key, y.Key) &&
 		x.Searching == y.Searching &&
 		x.RecoverFrom == y.RecoverFrom &&
 		x.Restoring == y.Restoring &&
+		x.Confirmed.equal(y.Confirmed) &&
+		x.ConfirmedAt == y.ConfirmedAt &&
+		x.RepairFrom == y.RepairFrom &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Checkpoint) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Epoch != nil {
+		n += 1 + protowire.SizeBytes(x.Epoch.sizeWire())
+	}
+	if x.Count != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Count))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Checkpoint) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Count != 0 {
+		i = putVarint(b, i, uint64(x.Count))
+		i = putVarint(b, i, 16)
+	}
+	if x.Epoch != nil {
+		{
+			end := i
+			i = x.Epoch.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Checkpoint) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Epoch == nil)
+			x.Epoch = readInto(new(Incarnation), r.nested())
+		case 16:
+			x.Count = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Checkpoint) shallow() *Checkpoint {
+	if x == nil {
+		return nil
+	}
+	return &Checkpoint{
+		Epoch:         x.Epoch,
+		Count:         x.Count,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Checkpoint) clone() *Checkpoint {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Epoch = x.Epoch.clone()
+	return x
+}
+
+func (x *Checkpoint) equal(y *Checkpoint) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Epoch.equal(y.Epoch) &&
+		x.Count == y.Count &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *ActivityLog) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Since != nil {
+		n += 1 + protowire.SizeBytes(x.Since.sizeWire())
+	}
+	if x.RegionBytes != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RegionBytes))
+	}
+	if len(x.Bitmap) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Bitmap))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ActivityLog) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Bitmap) > 0 {
+		i = putBytes(b, i, x.Bitmap)
+		i = putVarint(b, i, uint64(len(x.Bitmap)))
+		i = putVarint(b, i, 26)
+	}
+	if x.RegionBytes != 0 {
+		i = putVarint(b, i, uint64(x.RegionBytes))
+		i = putVarint(b, i, 16)
+	}
+	if x.Since != nil {
+		{
+			end := i
+			i = x.Since.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *ActivityLog) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			r.require(x.Since == nil)
+			x.Since = readInto(new(Checkpoint), r.nested())
+		case 16:
+			x.RegionBytes = uint64(r.varint())
+		case 26:
+			x.Bitmap = r.bytes()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *ActivityLog) shallow() *ActivityLog {
+	if x == nil {
+		return nil
+	}
+	return &ActivityLog{
+		Since:         x.Since,
+		RegionBytes:   x.RegionBytes,
+		Bitmap:        x.Bitmap,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *ActivityLog) clone() *ActivityLog {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	x.Since = x.Since.clone()
+	x.Bitmap = cloneList(x.Bitmap)
+	return x
+}
+
+func (x *ActivityLog) equal(y *ActivityLog) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Since.equal(y.Since) &&
+		x.RegionBytes == y.RegionBytes &&
+		equalList(x.Bitmap, y.Bitmap) &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Extent) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Offset != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Offset))
+	}
+	if x.Length != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Length))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Extent) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Length != 0 {
+		i = putVarint(b, i, uint64(x.Length))
+		i = putVarint(b, i, 16)
+	}
+	if x.Offset != 0 {
+		i = putVarint(b, i, uint64(x.Offset))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Extent) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Offset = uint64(r.varint())
+		case 16:
+			x.Length = uint64(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Extent) shallow() *Extent {
+	if x == nil {
+		return nil
+	}
+	return &Extent{
+		Offset:        x.Offset,
+		Length:        x.Length,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Extent) clone() *Extent {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *Extent) equal(y *Extent) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Offset == y.Offset &&
+		x.Length == y.Length &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Verification) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Id != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Id))
+	}
+	for _, v := range x.Extents {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.Resolution != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Resolution))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Verification) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Resolution != 0 {
+		i = putVarint(b, i, uint64(x.Resolution))
+		i = putVarint(b, i, 24)
+	}
+	for k := len(x.Extents) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Extents[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 18)
+	}
+	if x.Id != 0 {
+		i = putVarint(b, i, uint64(x.Id))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Verification) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 8:
+			x.Id = uint64(r.varint())
+		case 18:
+			x.Extents = append(x.Extents, readInto(new(Extent), r.nested()))
+		case 24:
+			x.Resolution = Resolution(r.varint())
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *Verification) shallow() *Verification {
+	if x == nil {
+		return nil
+	}
+	return &Verification{
+		Id:            x.Id,
+		Extents:       cloneList(x.Extents),
+		Resolution:    x.Resolution,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *Verification) clone() *Verification {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	for i, v := range x.Extents {
+		x.Extents[i] = v.clone()
+	}
+	return x
+}
+
+func (x *Verification) equal(y *Verification) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Extents) != len(y.Extents) {
+		return false
+	}
+	for i, v := range x.Extents {
+		if !(v.equal(y.Extents[i])) {
+			return false
+		}
+	}
+	return x.Id == y.Id &&
+		x.Resolution == y.Resolution &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -186,6 +580,33 @@ func (x *Mirror) sizeWire() (n int) {
 	if x.Percent != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Percent))
 	}
+	if x.Condition != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Condition))
+	}
+	if x.Fault != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Fault))
+	}
+	if x.JoinedRevision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.JoinedRevision))
+	}
+	if x.LeftAt != nil {
+		n += 1 + protowire.SizeBytes(x.LeftAt.sizeWire())
+	}
+	if x.Superseded {
+		n += 1 + 1
+	}
+	if x.Queued {
+		n += 1 + 1
+	}
+	if x.Verification != nil {
+		n += 1 + protowire.SizeBytes(x.Verification.sizeWire())
+	}
+	if x.VerifiedAt != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.VerifiedAt))
+	}
+	for _, v := range x.Differences {
+		n += 2 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -195,6 +616,54 @@ func (x *Mirror) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Differences) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Differences[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 138)
+	}
+	if x.VerifiedAt != 0 {
+		i = putVarint(b, i, uint64(x.VerifiedAt))
+		i = putVarint(b, i, 128)
+	}
+	if x.Verification != nil {
+		{
+			end := i
+			i = x.Verification.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 122)
+	}
+	if x.Queued {
+		i = putBool(b, i, x.Queued)
+		i = putVarint(b, i, 112)
+	}
+	if x.Superseded {
+		i = putBool(b, i, x.Superseded)
+		i = putVarint(b, i, 104)
+	}
+	if x.LeftAt != nil {
+		{
+			end := i
+			i = x.LeftAt.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 98)
+	}
+	if x.JoinedRevision != 0 {
+		i = putVarint(b, i, uint64(x.JoinedRevision))
+		i = putVarint(b, i, 88)
+	}
+	if x.Fault != 0 {
+		i = putVarint(b, i, uint64(x.Fault))
+		i = putVarint(b, i, 80)
+	}
+	if x.Condition != 0 {
+		i = putVarint(b, i, uint64(x.Condition))
+		i = putVarint(b, i, 72)
+	}
 	if x.Percent != 0 {
 		i = putVarint(b, i, uint64(x.Percent))
 		i = putVarint(b, i, 64)
@@ -250,6 +719,26 @@ func (x *Mirror) readWire(r reader) {
 			x.AbsentSince = uint64(r.varint())
 		case 64:
 			x.Percent = uint32(r.varint())
+		case 72:
+			x.Condition = CopyCondition(r.varint())
+		case 80:
+			x.Fault = FileFault(r.varint())
+		case 88:
+			x.JoinedRevision = uint64(r.varint())
+		case 98:
+			r.require(x.LeftAt == nil)
+			x.LeftAt = readInto(new(Checkpoint), r.nested())
+		case 104:
+			x.Superseded = r.varint() != 0
+		case 112:
+			x.Queued = r.varint() != 0
+		case 122:
+			r.require(x.Verification == nil)
+			x.Verification = readInto(new(Verification), r.nested())
+		case 128:
+			x.VerifiedAt = uint64(r.varint())
+		case 138:
+			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
 		default:
 			r.require(false)
 		}
@@ -261,15 +750,24 @@ func (x *Mirror) shallow() *Mirror {
 		return nil
 	}
 	return &Mirror{
-		InSync:        x.InSync,
-		Made:          x.Made,
-		Key:           x.Key,
-		Partial:       x.Partial,
-		Retiring:      x.Retiring,
-		Error:         x.Error,
-		AbsentSince:   x.AbsentSince,
-		Percent:       x.Percent,
-		unknownFields: cloneList(x.unknownFields),
+		InSync:         x.InSync,
+		Made:           x.Made,
+		Key:            x.Key,
+		Partial:        x.Partial,
+		Retiring:       x.Retiring,
+		Error:          x.Error,
+		AbsentSince:    x.AbsentSince,
+		Percent:        x.Percent,
+		Condition:      x.Condition,
+		Fault:          x.Fault,
+		JoinedRevision: x.JoinedRevision,
+		LeftAt:         x.LeftAt,
+		Superseded:     x.Superseded,
+		Queued:         x.Queued,
+		Verification:   x.Verification,
+		VerifiedAt:     x.VerifiedAt,
+		Differences:    cloneList(x.Differences),
+		unknownFields:  cloneList(x.unknownFields),
 	}
 }
 
@@ -278,12 +776,25 @@ func (x *Mirror) clone() *Mirror {
 		return nil
 	}
 	x.Key = cloneList(x.Key)
+	x.LeftAt = x.LeftAt.clone()
+	x.Verification = x.Verification.clone()
+	for i, v := range x.Differences {
+		x.Differences[i] = v.clone()
+	}
 	return x
 }
 
 func (x *Mirror) equal(y *Mirror) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
+	}
+	if len(x.Differences) != len(y.Differences) {
+		return false
+	}
+	for i, v := range x.Differences {
+		if !(v.equal(y.Differences[i])) {
+			return false
+		}
 	}
 	return x.InSync == y.InSync &&
 		x.Made == y.Made &&
@@ -293,6 +804,14 @@ func (x *Mirror) equal(y *Mirror) bool {
 		x.Error == y.Error &&
 		x.AbsentSince == y.AbsentSince &&
 		x.Percent == y.Percent &&
+		x.Condition == y.Condition &&
+		x.Fault == y.Fault &&
+		x.JoinedRevision == y.JoinedRevision &&
+		x.LeftAt.equal(y.LeftAt) &&
+		x.Superseded == y.Superseded &&
+		x.Queued == y.Queued &&
+		x.Verification.equal(y.Verification) &&
+		x.VerifiedAt == y.VerifiedAt &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -388,6 +907,21 @@ func (x *CopyLabel) sizeWire() (n int) {
 	if x.Partial {
 		n += 1 + 1
 	}
+	if x.SizeBytes != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.SizeBytes))
+	}
+	if x.Checkpoint != nil {
+		n += 1 + protowire.SizeBytes(x.Checkpoint.sizeWire())
+	}
+	if x.Confirmed != nil {
+		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+	}
+	if x.Log != nil {
+		n += 1 + protowire.SizeBytes(x.Log.sizeWire())
+	}
+	if x.Mark != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Mark))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -397,6 +931,38 @@ func (x *CopyLabel) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Mark != 0 {
+		i = putVarint(b, i, uint64(x.Mark))
+		i = putVarint(b, i, 88)
+	}
+	if x.Log != nil {
+		{
+			end := i
+			i = x.Log.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
+	if x.Confirmed != nil {
+		{
+			end := i
+			i = x.Confirmed.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 74)
+	}
+	if x.Checkpoint != nil {
+		{
+			end := i
+			i = x.Checkpoint.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 66)
+	}
+	if x.SizeBytes != 0 {
+		i = putVarint(b, i, uint64(x.SizeBytes))
+		i = putVarint(b, i, 56)
+	}
 	if x.Partial {
 		i = putBool(b, i, x.Partial)
 		i = putVarint(b, i, 48)
@@ -458,6 +1024,19 @@ func (x *CopyLabel) readWire(r reader) {
 			x.Members = append(x.Members, readInto(new(CopyID), r.nested()))
 		case 48:
 			x.Partial = r.varint() != 0
+		case 56:
+			x.SizeBytes = uint64(r.varint())
+		case 66:
+			r.require(x.Checkpoint == nil)
+			x.Checkpoint = readInto(new(Checkpoint), r.nested())
+		case 74:
+			r.require(x.Confirmed == nil)
+			x.Confirmed = readInto(new(Checkpoint), r.nested())
+		case 82:
+			r.require(x.Log == nil)
+			x.Log = readInto(new(ActivityLog), r.nested())
+		case 88:
+			x.Mark = uint64(r.varint())
 		default:
 			r.require(false)
 		}
@@ -475,6 +1054,11 @@ func (x *CopyLabel) shallow() *CopyLabel {
 		Wrote:         x.Wrote,
 		Members:       cloneList(x.Members),
 		Partial:       x.Partial,
+		SizeBytes:     x.SizeBytes,
+		Checkpoint:    x.Checkpoint,
+		Confirmed:     x.Confirmed,
+		Log:           x.Log,
+		Mark:          x.Mark,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -489,6 +1073,9 @@ func (x *CopyLabel) clone() *CopyLabel {
 	for i, v := range x.Members {
 		x.Members[i] = v.clone()
 	}
+	x.Checkpoint = x.Checkpoint.clone()
+	x.Confirmed = x.Confirmed.clone()
+	x.Log = x.Log.clone()
 	return x
 }
 
@@ -509,6 +1096,11 @@ func (x *CopyLabel) equal(y *CopyLabel) bool {
 		x.Closed == y.Closed &&
 		x.Wrote.equal(y.Wrote) &&
 		x.Partial == y.Partial &&
+		x.SizeBytes == y.SizeBytes &&
+		x.Checkpoint.equal(y.Checkpoint) &&
+		x.Confirmed.equal(y.Confirmed) &&
+		x.Log.equal(y.Log) &&
+		x.Mark == y.Mark &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -634,6 +1226,18 @@ func (x *SetChange) sizeWire() (n int) {
 	if x.Id != nil {
 		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
 	}
+	if x.Checkpoint != nil {
+		n += 1 + protowire.SizeBytes(x.Checkpoint.sizeWire())
+	}
+	if x.Confirmed != nil {
+		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+	}
+	if x.Verification != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Verification))
+	}
+	for _, v := range x.Differences {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -643,6 +1247,34 @@ func (x *SetChange) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Differences) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Differences[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 66)
+	}
+	if x.Verification != 0 {
+		i = putVarint(b, i, uint64(x.Verification))
+		i = putVarint(b, i, 56)
+	}
+	if x.Confirmed != nil {
+		{
+			end := i
+			i = x.Confirmed.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	if x.Checkpoint != nil {
+		{
+			end := i
+			i = x.Checkpoint.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 42)
+	}
 	if x.Id != nil {
 		{
 			end := i
@@ -679,6 +1311,16 @@ func (x *SetChange) readWire(r reader) {
 		case 34:
 			r.require(x.Id == nil)
 			x.Id = readInto(new(CopyID), r.nested())
+		case 42:
+			r.require(x.Checkpoint == nil)
+			x.Checkpoint = readInto(new(Checkpoint), r.nested())
+		case 50:
+			r.require(x.Confirmed == nil)
+			x.Confirmed = readInto(new(Checkpoint), r.nested())
+		case 56:
+			x.Verification = uint64(r.varint())
+		case 66:
+			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
 		default:
 			r.require(false)
 		}
@@ -694,6 +1336,10 @@ func (x *SetChange) shallow() *SetChange {
 		Version:       x.Version,
 		SessionKey:    x.SessionKey,
 		Id:            x.Id,
+		Checkpoint:    x.Checkpoint,
+		Confirmed:     x.Confirmed,
+		Verification:  x.Verification,
+		Differences:   cloneList(x.Differences),
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -704,6 +1350,11 @@ func (x *SetChange) clone() *SetChange {
 	}
 	x.SessionKey = cloneList(x.SessionKey)
 	x.Id = x.Id.clone()
+	x.Checkpoint = x.Checkpoint.clone()
+	x.Confirmed = x.Confirmed.clone()
+	for i, v := range x.Differences {
+		x.Differences[i] = v.clone()
+	}
 	return x
 }
 
@@ -711,10 +1362,21 @@ func (x *SetChange) equal(y *SetChange) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
+	if len(x.Differences) != len(y.Differences) {
+		return false
+	}
+	for i, v := range x.Differences {
+		if !(v.equal(y.Differences[i])) {
+			return false
+		}
+	}
 	return x.Kind == y.Kind &&
 		x.Version == y.Version &&
 		equalList(x.SessionKey, y.SessionKey) &&
 		x.Id.equal(y.Id) &&
+		x.Checkpoint.equal(y.Checkpoint) &&
+		x.Confirmed.equal(y.Confirmed) &&
+		x.Verification == y.Verification &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -728,6 +1390,9 @@ func (x *CopyProgress) sizeWire() (n int) {
 	if x.Percent != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Percent))
 	}
+	if x.Condition != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Condition))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -737,6 +1402,10 @@ func (x *CopyProgress) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Condition != 0 {
+		i = putVarint(b, i, uint64(x.Condition))
+		i = putVarint(b, i, 24)
+	}
 	if x.Percent != 0 {
 		i = putVarint(b, i, uint64(x.Percent))
 		i = putVarint(b, i, 16)
@@ -760,6 +1429,8 @@ func (x *CopyProgress) readWire(r reader) {
 			x.Id = readInto(new(CopyID), r.nested())
 		case 16:
 			x.Percent = uint32(r.varint())
+		case 24:
+			x.Condition = CopyCondition(r.varint())
 		default:
 			r.require(false)
 		}
@@ -773,6 +1444,7 @@ func (x *CopyProgress) shallow() *CopyProgress {
 	return &CopyProgress{
 		Id:            x.Id,
 		Percent:       x.Percent,
+		Condition:     x.Condition,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -791,6 +1463,7 @@ func (x *CopyProgress) equal(y *CopyProgress) bool {
 	}
 	return x.Id.equal(y.Id) &&
 		x.Percent == y.Percent &&
+		x.Condition == y.Condition &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -810,6 +1483,12 @@ func (x *ReplicationReport) sizeWire() (n int) {
 	for _, v := range x.Progress {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	for _, v := range x.Healed {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.InSession {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -819,6 +1498,18 @@ func (x *ReplicationReport) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.InSession {
+		i = putBool(b, i, x.InSession)
+		i = putVarint(b, i, 48)
+	}
+	for k := len(x.Healed) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Healed[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 42)
+	}
 	for k := len(x.Progress) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -864,6 +1555,10 @@ func (x *ReplicationReport) readWire(r reader) {
 			x.Change = readInto(new(SetChange), r.nested())
 		case 34:
 			x.Progress = append(x.Progress, readInto(new(CopyProgress), r.nested()))
+		case 42:
+			x.Healed = append(x.Healed, readInto(new(CopyID), r.nested()))
+		case 48:
+			x.InSession = r.varint() != 0
 		default:
 			r.require(false)
 		}
@@ -879,6 +1574,8 @@ func (x *ReplicationReport) shallow() *ReplicationReport {
 		Key:           x.Key,
 		Change:        x.Change,
 		Progress:      cloneList(x.Progress),
+		Healed:        cloneList(x.Healed),
+		InSession:     x.InSession,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -892,6 +1589,9 @@ func (x *ReplicationReport) clone() *ReplicationReport {
 	x.Change = x.Change.clone()
 	for i, v := range x.Progress {
 		x.Progress[i] = v.clone()
+	}
+	for i, v := range x.Healed {
+		x.Healed[i] = v.clone()
 	}
 	return x
 }
@@ -908,9 +1608,18 @@ func (x *ReplicationReport) equal(y *ReplicationReport) bool {
 			return false
 		}
 	}
+	if len(x.Healed) != len(y.Healed) {
+		return false
+	}
+	for i, v := range x.Healed {
+		if !(v.equal(y.Healed[i])) {
+			return false
+		}
+	}
 	return x.Label.equal(y.Label) &&
 		equalList(x.Key, y.Key) &&
 		x.Change.equal(y.Change) &&
+		x.InSession == y.InSession &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -945,6 +1654,9 @@ func (x *ReplicationOrder) sizeWire() (n int) {
 	for _, v := range x.Prefetch {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.Confirmed != nil {
+		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -954,6 +1666,14 @@ func (x *ReplicationOrder) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Confirmed != nil {
+		{
+			end := i
+			i = x.Confirmed.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
 	for k := len(x.Prefetch) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -1033,6 +1753,9 @@ func (x *ReplicationOrder) readWire(r reader) {
 			x.CatchUpBytesPerSecond = uint64(r.varint())
 		case 74:
 			x.Prefetch = append(x.Prefetch, readInto(new(ArtifactSource), r.nested()))
+		case 82:
+			r.require(x.Confirmed == nil)
+			x.Confirmed = readInto(new(Checkpoint), r.nested())
 		default:
 			r.require(false)
 		}
@@ -1053,6 +1776,7 @@ func (x *ReplicationOrder) shallow() *ReplicationOrder {
 		Peers:                 cloneList(x.Peers),
 		CatchUpBytesPerSecond: x.CatchUpBytesPerSecond,
 		Prefetch:              cloneList(x.Prefetch),
+		Confirmed:             x.Confirmed,
 		unknownFields:         cloneList(x.unknownFields),
 	}
 }
@@ -1070,6 +1794,7 @@ func (x *ReplicationOrder) clone() *ReplicationOrder {
 	for i, v := range x.Prefetch {
 		x.Prefetch[i] = v.clone()
 	}
+	x.Confirmed = x.Confirmed.clone()
 	return x
 }
 
@@ -1100,6 +1825,7 @@ func (x *ReplicationOrder) equal(y *ReplicationOrder) bool {
 		x.Id.equal(y.Id) &&
 		x.Writer == y.Writer &&
 		x.CatchUpBytesPerSecond == y.CatchUpBytesPerSecond &&
+		x.Confirmed.equal(y.Confirmed) &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -1125,6 +1851,24 @@ func (x *CopyPeer) sizeWire() (n int) {
 	if x.Failing {
 		n += 1 + 1
 	}
+	if x.LeftAt != nil {
+		n += 1 + protowire.SizeBytes(x.LeftAt.sizeWire())
+	}
+	if x.Superseded {
+		n += 1 + 1
+	}
+	if x.Queued {
+		n += 1 + 1
+	}
+	if x.Verification != nil {
+		n += 1 + protowire.SizeBytes(x.Verification.sizeWire())
+	}
+	for _, v := range x.Differences {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.FillsUnreadable {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1134,6 +1878,42 @@ func (x *CopyPeer) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.FillsUnreadable {
+		i = putBool(b, i, x.FillsUnreadable)
+		i = putVarint(b, i, 96)
+	}
+	for k := len(x.Differences) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Differences[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 90)
+	}
+	if x.Verification != nil {
+		{
+			end := i
+			i = x.Verification.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
+	if x.Queued {
+		i = putBool(b, i, x.Queued)
+		i = putVarint(b, i, 72)
+	}
+	if x.Superseded {
+		i = putBool(b, i, x.Superseded)
+		i = putVarint(b, i, 64)
+	}
+	if x.LeftAt != nil {
+		{
+			end := i
+			i = x.LeftAt.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
 	if x.Failing {
 		i = putBool(b, i, x.Failing)
 		i = putVarint(b, i, 48)
@@ -1182,6 +1962,20 @@ func (x *CopyPeer) readWire(r reader) {
 			x.Retiring = r.varint() != 0
 		case 48:
 			x.Failing = r.varint() != 0
+		case 58:
+			r.require(x.LeftAt == nil)
+			x.LeftAt = readInto(new(Checkpoint), r.nested())
+		case 64:
+			x.Superseded = r.varint() != 0
+		case 72:
+			x.Queued = r.varint() != 0
+		case 82:
+			r.require(x.Verification == nil)
+			x.Verification = readInto(new(Verification), r.nested())
+		case 90:
+			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
+		case 96:
+			x.FillsUnreadable = r.varint() != 0
 		default:
 			r.require(false)
 		}
@@ -1193,13 +1987,19 @@ func (x *CopyPeer) shallow() *CopyPeer {
 		return nil
 	}
 	return &CopyPeer{
-		Id:            x.Id,
-		Address:       x.Address,
-		Key:           x.Key,
-		InSync:        x.InSync,
-		Retiring:      x.Retiring,
-		Failing:       x.Failing,
-		unknownFields: cloneList(x.unknownFields),
+		Id:              x.Id,
+		Address:         x.Address,
+		Key:             x.Key,
+		InSync:          x.InSync,
+		Retiring:        x.Retiring,
+		Failing:         x.Failing,
+		LeftAt:          x.LeftAt,
+		Superseded:      x.Superseded,
+		Queued:          x.Queued,
+		Verification:    x.Verification,
+		Differences:     cloneList(x.Differences),
+		FillsUnreadable: x.FillsUnreadable,
+		unknownFields:   cloneList(x.unknownFields),
 	}
 }
 
@@ -1209,6 +2009,11 @@ func (x *CopyPeer) clone() *CopyPeer {
 	}
 	x.Id = x.Id.clone()
 	x.Key = cloneList(x.Key)
+	x.LeftAt = x.LeftAt.clone()
+	x.Verification = x.Verification.clone()
+	for i, v := range x.Differences {
+		x.Differences[i] = v.clone()
+	}
 	return x
 }
 
@@ -1216,12 +2021,25 @@ func (x *CopyPeer) equal(y *CopyPeer) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
+	if len(x.Differences) != len(y.Differences) {
+		return false
+	}
+	for i, v := range x.Differences {
+		if !(v.equal(y.Differences[i])) {
+			return false
+		}
+	}
 	return x.Id.equal(y.Id) &&
 		x.Address == y.Address &&
 		equalList(x.Key, y.Key) &&
 		x.InSync == y.InSync &&
 		x.Retiring == y.Retiring &&
 		x.Failing == y.Failing &&
+		x.LeftAt.equal(y.LeftAt) &&
+		x.Superseded == y.Superseded &&
+		x.Queued == y.Queued &&
+		x.Verification.equal(y.Verification) &&
+		x.FillsUnreadable == y.FillsUnreadable &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -508,7 +508,9 @@ type VolumeStatus struct {
 	// The host has created the volume. If it disappears, it is lost and is not created again.
 	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
 	// The actual size, which is less than the spec's until the volume has grown.
-	SizeMib       uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	SizeMib uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	// See VolumeReport.
+	Fault         FileFault `protobuf:"varint,5,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -571,6 +573,13 @@ func (x *VolumeStatus) GetSizeMib() uint64 {
 	return 0
 }
 
+func (x *VolumeStatus) GetFault() FileFault {
+	if x != nil {
+		return x.Fault
+	}
+	return FileFault_FILE_FAULT_UNSPECIFIED
+}
+
 // VolumeReport is one volume that a host has, or failed to make.
 type VolumeReport struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -586,7 +595,9 @@ type VolumeReport struct {
 	Copy     uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
 	Arriving bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// Set if the volume has a label on this host.
-	Replication   *ReplicationReport `protobuf:"bytes,9,opt,name=replication,proto3" json:"replication,omitempty"`
+	Replication *ReplicationReport `protobuf:"bytes,9,opt,name=replication,proto3" json:"replication,omitempty"`
+	// With an error: its kind, if the cluster acts on that.
+	Fault         FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -682,6 +693,13 @@ func (x *VolumeReport) GetReplication() *ReplicationReport {
 		return x.Replication
 	}
 	return nil
+}
+
+func (x *VolumeReport) GetFault() FileFault {
+	if x != nil {
+		return x.Fault
+	}
+	return FileFault_FILE_FAULT_UNSPECIFIED
 }
 
 // VolumeInventory is all volumes of a host, at one moment.
@@ -1426,12 +1444,13 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
 	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12%\n" +
 	"\x0eorder_revision\x18\x06 \x01(\x04R\rorderRevision\x12.\n" +
-	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\x8a\x01\n" +
+	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xbb\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x19\n" +
-	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xa8\x02\n" +
+	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
+	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xd9\x02\n" +
 	"\fVolumeReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1441,7 +1460,9 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06absent\x18\x06 \x01(\bR\x06absent\x12\x12\n" +
 	"\x04copy\x18\a \x01(\x04R\x04copy\x12\x1a\n" +
 	"\barriving\x18\b \x01(\bR\barriving\x12C\n" +
-	"\vreplication\x18\t \x01(\v2!.blixard.log.v1.ReplicationReportR\vreplication\"\x81\x01\n" +
+	"\vreplication\x18\t \x01(\v2!.blixard.log.v1.ReplicationReportR\vreplication\x12/\n" +
+	"\x05fault\x18\n" +
+	" \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\x81\x01\n" +
 	"\x0fVolumeInventory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
@@ -1546,8 +1567,9 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*Replication)(nil),           // 17: blixard.log.v1.Replication
 	(*Tags)(nil),                  // 18: blixard.log.v1.Tags
 	(*Mirror)(nil),                // 19: blixard.log.v1.Mirror
-	(*ReplicationReport)(nil),     // 20: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),      // 21: blixard.log.v1.ReplicationOrder
+	(FileFault)(0),                // 20: blixard.log.v1.FileFault
+	(*ReplicationReport)(nil),     // 21: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),      // 22: blixard.log.v1.ReplicationOrder
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
@@ -1559,24 +1581,26 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	18, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
 	19, // 7: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
 	1,  // 8: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	0,  // 9: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	20, // 10: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
-	6,  // 11: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	6,  // 12: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
-	6,  // 13: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 14: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	21, // 15: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
-	11, // 16: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	12, // 17: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	13, // 18: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 19: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	14, // 20: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	15, // 21: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	20, // 9: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
+	0,  // 10: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	21, // 11: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	20, // 12: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
+	6,  // 13: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	6,  // 14: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
+	6,  // 15: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 16: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
+	22, // 17: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
+	11, // 18: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	12, // 19: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	13, // 20: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 21: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	14, // 22: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	15, // 23: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }

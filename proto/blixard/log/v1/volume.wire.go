@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3417) + uint(3417-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3515) + uint(3515-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) sizeWire() (n int) {
 	if x == nil {
@@ -527,6 +527,9 @@ func (x *VolumeStatus) sizeWire() (n int) {
 	if x.SizeMib != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
 	}
+	if x.Fault != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Fault))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -536,6 +539,10 @@ func (x *VolumeStatus) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Fault != 0 {
+		i = putVarint(b, i, uint64(x.Fault))
+		i = putVarint(b, i, 40)
+	}
 	if x.SizeMib != 0 {
 		i = putVarint(b, i, uint64(x.SizeMib))
 		i = putVarint(b, i, 32)
@@ -566,6 +573,8 @@ func (x *VolumeStatus) readWire(r reader) {
 			x.Made = r.varint() != 0
 		case 32:
 			x.SizeMib = uint64(r.varint())
+		case 40:
+			x.Fault = FileFault(r.varint())
 		default:
 			r.require(false)
 		}
@@ -581,6 +590,7 @@ func (x *VolumeStatus) shallow() *VolumeStatus {
 		Message:       x.Message,
 		Made:          x.Made,
 		SizeMib:       x.SizeMib,
+		Fault:         x.Fault,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -600,6 +610,7 @@ func (x *VolumeStatus) equal(y *VolumeStatus) bool {
 		x.Message == y.Message &&
 		x.Made == y.Made &&
 		x.SizeMib == y.SizeMib &&
+		x.Fault == y.Fault &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 
@@ -634,6 +645,9 @@ func (x *VolumeReport) sizeWire() (n int) {
 	if x.Replication != nil {
 		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
 	}
+	if x.Fault != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Fault))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -643,6 +657,10 @@ func (x *VolumeReport) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Fault != 0 {
+		i = putVarint(b, i, uint64(x.Fault))
+		i = putVarint(b, i, 80)
+	}
 	if x.Replication != nil {
 		{
 			end := i
@@ -708,6 +726,8 @@ func (x *VolumeReport) readWire(r reader) {
 		case 74:
 			r.require(x.Replication == nil)
 			x.Replication = readInto(new(ReplicationReport), r.nested())
+		case 80:
+			x.Fault = FileFault(r.varint())
 		default:
 			r.require(false)
 		}
@@ -728,6 +748,7 @@ func (x *VolumeReport) shallow() *VolumeReport {
 		Copy:          x.Copy,
 		Arriving:      x.Arriving,
 		Replication:   x.Replication,
+		Fault:         x.Fault,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -753,6 +774,7 @@ func (x *VolumeReport) equal(y *VolumeReport) bool {
 		x.Copy == y.Copy &&
 		x.Arriving == y.Arriving &&
 		x.Replication.equal(y.Replication) &&
+		x.Fault == y.Fault &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -513,7 +513,8 @@ func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
 
 // reportedStatus returns the status that a volume has according to its host's report.
 func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
-	st := &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: v.Status.GetMade() || !r.Absent, SizeMib: r.SizeMib, Message: r.Error}
+	st := &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: v.Status.GetMade() || !r.Absent, SizeMib: r.SizeMib, Message: r.Error, Fault: r.Fault}
+	lacksData := r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || r.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
 	case v.Deleting:
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
@@ -524,9 +525,12 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		return v.Status
 	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
 		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
 		}
+	case lacksData:
+		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	case r.Error != "":
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
 	case r.SizeMib < v.Spec.SizeMib:
@@ -614,6 +618,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 func (tx *tx) loseVolume(v *logv1.ClusterVolume, why string) {
 	v = clone(v)
 	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, why
+	v.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	tx.putRecord(volumeKey(v.Name), v)
 	tx.addEvent("VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
 }

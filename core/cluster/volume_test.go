@@ -714,6 +714,28 @@ func TestVolumeStatusFollowsReports(t *testing.T) {
 	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, Made: true, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
 }
 
+func TestVolumeWithShrunkOrOutdatedFileIsLost(t *testing.T) {
+	for fault, phase := range map[logv1.FileFault]logv1.VolumePhase{
+		logv1.FileFault_FILE_FAULT_SHRUNK:   volumeLost,
+		logv1.FileFault_FILE_FAULT_OUTDATED: volumeLost,
+		logv1.FileFault_FILE_FAULT_FULL:     volumeFailed,
+	} {
+		t.Run(fault.String(), func(t *testing.T) {
+			s := newSite(t)
+			uid := s.addVolume("data", 30, "bee").Uid
+			healthy := &logv1.VolumeReport{Uid: uid, SizeMib: 30}
+			s.reportVolumes(s.bee, healthy)
+
+			s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: uid, Error: "why", Fault: fault})
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: phase, Made: true, Message: "why", Fault: fault})
+			s.wantEvents(event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", "why")})
+
+			s.reportVolumes(s.bee, healthy)
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeReady, Made: true, SizeMib: 30})
+		})
+	}
+}
+
 func TestInventoryIsComparedWithTheState(t *testing.T) {
 	s := newSite(t)
 	var reports []*logv1.VolumeReport

@@ -44,6 +44,10 @@ func Subject(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_VOLUME, op.SetCopies.GetName()
 	case *logv1.Command_RecoverVolume:
 		return logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName()
+	case *logv1.Command_VerifyVolume:
+		return logv1.Kind_KIND_VOLUME, op.VerifyVolume.GetName()
+	case *logv1.Command_RepairVolume:
+		return logv1.Kind_KIND_VOLUME, op.RepairVolume.GetName()
 	case *logv1.Command_GrowVolume:
 		return logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName()
 	case *logv1.Command_DeleteVolume:

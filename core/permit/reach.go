@@ -75,6 +75,8 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetCopies.GetName())
 	case *logv1.Command_RecoverVolume:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName())
+	case *logv1.Command_RepairVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RepairVolume.GetName())
 	case *logv1.Command_DeleteImage:
 		return isGuarded(s, logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName())
 	case *logv1.Command_Tag:

@@ -25,7 +25,7 @@ func Defaults() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
 		VcpuOvercommitMilli: 16_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
-		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100, ServerAbsenceMs: 600_000,
+		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100, ServerAbsenceMs: 600_000, VerifyIntervalMs: 7 * 86_400_000,
 	}
 }
 
@@ -86,6 +86,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"unprivileged port start", func(s *logv1.Settings) *uint32 { return &s.UnprivilegedPortStart }, nil, 1, 65_535, plain},
 		{"default copies", func(s *logv1.Settings) *uint32 { return &s.DefaultCopies }, nil, 1, vmspec.MaxCopies, plain},
 		{"copy absence", func(s *logv1.Settings) *uint32 { return &s.CopyAbsenceMs }, nil, 10_000, 7 * 86_400_000, msText},
+		{"verify interval", func(s *logv1.Settings) *uint32 { return &s.VerifyIntervalMs }, nil, 10_000, 45 * 86_400_000, msText},
 		{"server absence", func(s *logv1.Settings) *uint32 { return &s.ServerAbsenceMs }, nil, 10_000, 7 * 86_400_000, msText},
 		{"catch-up rate", func(s *logv1.Settings) *uint32 { return &s.CatchUpMib }, nil, 1, 100_000, times(1, " MiB/s")},
 		{"level", func(s *logv1.Settings) *uint32 { return &s.Level }, nil, 1, Level, plain},

@@ -162,26 +162,74 @@ func (s volumeService) changedFields(ctx context.Context, req *blixardv1.UpdateV
 }
 
 func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {
+	if err := validateCopyName(req.Name, req.Node); err != nil {
+		return nil, err
+	}
+
+	cmd := &logv1.Command{Op: &logv1.Command_RecoverVolume{RecoverVolume: &logv1.RecoverVolumeOp{Name: req.Name, From: req.Node}}}
+	if req.ValidateOnly {
+		return s.dryRun(ctx, req, cmd)
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+}
+
+func (s volumeService) VerifyVolume(ctx context.Context, req *blixardv1.VerifyVolumeRequest) (*blixardv1.Volume, error) {
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
-	if vmspec.ValidateName(req.Node) != nil {
-		return nil, apierr.Invalid("node", fmt.Sprintf("%.100q is not the name of a host", req.Node), "'blixard volume get "+req.Name+"' shows the copies")
+
+	cmd := &logv1.Command{Op: &logv1.Command_VerifyVolume{VerifyVolume: &logv1.VerifyVolumeOp{Name: req.Name}}}
+	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+}
+
+func (s volumeService) RepairVolume(ctx context.Context, req *blixardv1.RepairVolumeRequest) (*blixardv1.Volume, error) {
+	if err := validateCopyName(req.Name, req.Node); err != nil {
+		return nil, err
 	}
-	cmd := &logv1.Command{Op: &logv1.Command_RecoverVolume{RecoverVolume: &logv1.RecoverVolumeOp{Name: req.Name, From: req.Node}}}
-	if !req.ValidateOnly {
-		return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+
+	cmd := &logv1.Command{Op: &logv1.Command_RepairVolume{RepairVolume: &logv1.RepairVolumeOp{Name: req.Name, From: req.Node}}}
+	if req.ValidateOnly {
+		return s.dryRun(ctx, req, cmd)
 	}
+	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+}
+
+// validateCopyName checks the names of an existing volume and of the host with one of its copies.
+func validateCopyName(volume, node string) error {
+	if err := validateVolumeName(volume); err != nil {
+		return err
+	}
+	if vmspec.ValidateName(node) != nil {
+		return apierr.Invalid("node", fmt.Sprintf("%.100q is not the name of a host", node), "'blixard volume get "+volume+"' shows the copies")
+	}
+	return nil
+}
+
+// volumeRequest is a request that changes an existing volume.
+type volumeRequest interface {
+	GetName() string
+	GetUid() string
+	GetRevision() uint64
+}
+
+// dryRun returns the error with which the cluster would refuse cmd, or else the unchanged volume.
+func (s volumeService) dryRun(ctx context.Context, req volumeRequest, cmd *logv1.Command) (*blixardv1.Volume, error) {
 	caller := gate.CallerOf(ctx)
-	cmd.Principal, cmd.Credential, cmd.IfUid, cmd.IfRevision = caller.Name, caller.Credential, req.Uid, req.Revision
+	cmd.Principal = caller.Name
+	cmd.Credential = caller.Credential
+	cmd.IfUid = req.GetUid()
+	cmd.IfRevision = req.GetRevision()
+
 	view, err := s.store.State(ctx, false)
-	if err == nil {
-		err = apierr.From(view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd).Error)
-	}
 	if err != nil {
 		return nil, err
 	}
-	return resource.Volume(view, view.Volume(req.Name)), nil
+
+	resp := view.Fork().Apply(view.Revision()+1, view.Meta().AppliedTerm, cmd)
+	if err := apierr.From(resp.Error); err != nil {
+		return nil, err
+	}
+	return resource.Volume(view, view.Volume(req.GetName())), nil
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {

@@ -43,7 +43,8 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
-		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
+		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
+		"ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},
 	permit.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

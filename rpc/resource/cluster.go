@@ -39,8 +39,8 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
 		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
 		DefaultCopies: s.GetDefaultCopies(), CopyAbsence: optionalDuration(s.GetCopyAbsenceMs()), CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
-		ServerAbsence: optionalDuration(s.GetServerAbsenceMs()),
-		Level:         s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
+		ServerAbsence: optionalDuration(s.GetServerAbsenceMs()), VerifyInterval: optionalDuration(s.GetVerifyIntervalMs()),
+		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
 
@@ -62,7 +62,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 	}{
 		{"renew", s.GetRenew(), &out.RenewMs}, {"lease", s.GetLease(), &out.LeaseMs}, {"long_lease", s.GetLongLease(), &out.LongLeaseMs},
 		{"max_vm_lease", s.GetMaxVmLease(), &out.MaxVmLeaseMs}, {"copy_absence", s.GetCopyAbsence(), &out.CopyAbsenceMs},
-		{"server_absence", s.GetServerAbsence(), &out.ServerAbsenceMs},
+		{"server_absence", s.GetServerAbsence(), &out.ServerAbsenceMs}, {"verify_interval", s.GetVerifyInterval(), &out.VerifyIntervalMs},
 		{"kill_time", s.GetKillTime(), &out.KillMs}, {"request_memory", s.GetRequestMemory(), &out.DedupeWindowMs},
 	} {
 		if f.given == nil {

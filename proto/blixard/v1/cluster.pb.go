@@ -280,6 +280,8 @@ type Settings struct {
 	CopyAbsence *durationpb.Duration `protobuf:"bytes,16,opt,name=copy_absence,json=copyAbsence,proto3" json:"copy_absence,omitempty"`
 	// The limit for bringing one copy up to date, a multiple of 1 MiB.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,17,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
+	// How often the copies of a volume are compared (default 168 h).
+	VerifyInterval *durationpb.Duration `protobuf:"bytes,18,opt,name=verify_interval,json=verifyInterval,proto3" json:"verify_interval,omitempty"`
 	// How long a voter may be absent before a standby server takes its vote (default 10 min).
 	ServerAbsence *durationpb.Duration `protobuf:"bytes,30,opt,name=server_absence,json=serverAbsence,proto3" json:"server_absence,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -433,6 +435,13 @@ func (x *Settings) GetCatchUpBytesPerSecond() uint64 {
 		return x.CatchUpBytesPerSecond
 	}
 	return 0
+}
+
+func (x *Settings) GetVerifyInterval() *durationpb.Duration {
+	if x != nil {
+		return x.VerifyInterval
+	}
+	return nil
 }
 
 func (x *Settings) GetServerAbsence() *durationpb.Duration {
@@ -1607,7 +1616,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
 	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12#\n" +
 	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x12\x1c\n" +
-	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xb4\a\n" +
+	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xf8\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1628,7 +1637,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x17unprivileged_port_start\x18\x0e \x01(\rR\x15unprivilegedPortStart\x12%\n" +
 	"\x0edefault_copies\x18\x0f \x01(\rR\rdefaultCopies\x12<\n" +
 	"\fcopy_absence\x18\x10 \x01(\v2\x19.google.protobuf.DurationR\vcopyAbsence\x128\n" +
-	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecond\x12@\n" +
+	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecond\x12B\n" +
+	"\x0fverify_interval\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\x0everifyInterval\x12@\n" +
 	"\x0eserver_absence\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\rserverAbsenceB\f\n" +
 	"\n" +
 	"_block_lan\"\x9f\x01\n" +
@@ -1786,47 +1796,48 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
 	24, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
 	24, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
-	24, // 13: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
-	25, // 14: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 15: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 16: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 17: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	23, // 18: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 19: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	24, // 20: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 21: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 22: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 23: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 24: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 25: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 26: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 27: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 28: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 29: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 30: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 31: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 32: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 33: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 34: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 35: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 36: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 37: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 38: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 39: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 40: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 41: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 42: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 43: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 44: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 45: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 46: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 47: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 48: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	36, // [36:49] is the sub-list for method output_type
-	23, // [23:36] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	24, // 13: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
+	24, // 14: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
+	25, // 15: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 16: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 17: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 18: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	23, // 19: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 20: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	24, // 21: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
+	22, // 22: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
+	22, // 23: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
+	4,  // 24: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 25: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 26: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 27: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 28: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 29: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 30: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 31: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 32: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 33: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 34: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	19, // 35: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	20, // 36: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	0,  // 37: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 38: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 39: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 40: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	22, // 41: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 42: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 43: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 44: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 45: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 46: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 47: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	0,  // 48: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	21, // 49: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	37, // [37:50] is the sub-list for method output_type
+	24, // [24:37] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

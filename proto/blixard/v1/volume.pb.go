@@ -138,6 +138,74 @@ func (VolumePhase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
+// CopyObstacle is the reason why a copy does not become current.
+type CopyObstacle int32
+
+const (
+	CopyObstacle_COPY_OBSTACLE_UNSPECIFIED CopyObstacle = 0
+	// The catch-up waits until the host has finished others.
+	CopyObstacle_COPY_OBSTACLE_QUEUED CopyObstacle = 1
+	// The writer gets no answer from the copy, which is replaced after Settings.copy_absence.
+	CopyObstacle_COPY_OBSTACLE_UNREACHABLE CopyObstacle = 2
+	// The copy can't keep up with the writer, and is replaced after Settings.copy_absence.
+	CopyObstacle_COPY_OBSTACLE_TOO_SLOW CopyObstacle = 3
+	// The writer can't read blocks that the copy needs. RepairVolume accepts this copy's version of them.
+	CopyObstacle_COPY_OBSTACLE_WRITER_UNREADABLE CopyObstacle = 4
+	// The file has become smaller.
+	CopyObstacle_COPY_OBSTACLE_SHRUNK CopyObstacle = 5
+	// The file is complete, but was replaced by an older version. RecoverVolume accepts it.
+	CopyObstacle_COPY_OBSTACLE_ROLLED_BACK CopyObstacle = 6
+)
+
+// Enum value maps for CopyObstacle.
+var (
+	CopyObstacle_name = map[int32]string{
+		0: "COPY_OBSTACLE_UNSPECIFIED",
+		1: "COPY_OBSTACLE_QUEUED",
+		2: "COPY_OBSTACLE_UNREACHABLE",
+		3: "COPY_OBSTACLE_TOO_SLOW",
+		4: "COPY_OBSTACLE_WRITER_UNREADABLE",
+		5: "COPY_OBSTACLE_SHRUNK",
+		6: "COPY_OBSTACLE_ROLLED_BACK",
+	}
+	CopyObstacle_value = map[string]int32{
+		"COPY_OBSTACLE_UNSPECIFIED":       0,
+		"COPY_OBSTACLE_QUEUED":            1,
+		"COPY_OBSTACLE_UNREACHABLE":       2,
+		"COPY_OBSTACLE_TOO_SLOW":          3,
+		"COPY_OBSTACLE_WRITER_UNREADABLE": 4,
+		"COPY_OBSTACLE_SHRUNK":            5,
+		"COPY_OBSTACLE_ROLLED_BACK":       6,
+	}
+)
+
+func (x CopyObstacle) Enum() *CopyObstacle {
+	p := new(CopyObstacle)
+	*p = x
+	return p
+}
+
+func (x CopyObstacle) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyObstacle) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_volume_proto_enumTypes[2].Descriptor()
+}
+
+func (CopyObstacle) Type() protoreflect.EnumType {
+	return &file_blixard_v1_volume_proto_enumTypes[2]
+}
+
+func (x CopyObstacle) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyObstacle.Descriptor instead.
+func (CopyObstacle) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
 // CopyState is the condition of a copy.
 type CopyState int32
 
@@ -191,11 +259,11 @@ func (x CopyState) String() string {
 }
 
 func (CopyState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_volume_proto_enumTypes[2].Descriptor()
+	return file_blixard_v1_volume_proto_enumTypes[3].Descriptor()
 }
 
 func (CopyState) Type() protoreflect.EnumType {
-	return &file_blixard_v1_volume_proto_enumTypes[2]
+	return &file_blixard_v1_volume_proto_enumTypes[3]
 }
 
 func (x CopyState) Number() protoreflect.EnumNumber {
@@ -204,7 +272,7 @@ func (x CopyState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CopyState.Descriptor instead.
 func (CopyState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 // Volume is a disk that exists independently of any VM.
@@ -484,7 +552,9 @@ type Replication struct {
 	// The name of the host whose copy RecoverVolume will make the writer; empty: none.
 	RecoverFrom string `protobuf:"bytes,4,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
 	// The cluster was restored, and has not found the newest copy yet.
-	Searching     bool `protobuf:"varint,5,opt,name=searching,proto3" json:"searching,omitempty"`
+	Searching bool `protobuf:"varint,5,opt,name=searching,proto3" json:"searching,omitempty"`
+	// The name of the host whose version RepairVolume is applying; empty: none.
+	RepairFrom    string `protobuf:"bytes,6,opt,name=repair_from,json=repairFrom,proto3" json:"repair_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -554,6 +624,13 @@ func (x *Replication) GetSearching() bool {
 	return false
 }
 
+func (x *Replication) GetRepairFrom() string {
+	if x != nil {
+		return x.RepairFrom
+	}
+	return ""
+}
+
 // VolumeCopy is the file of a volume on one host.
 type VolumeCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -569,7 +646,18 @@ type VolumeCopy struct {
 	// With COPY_STATE_FAILED: a sentence for people.
 	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
 	// The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
-	Partial       bool `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial bool `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	// Why a copy that is not current makes no progress.
+	Obstacle CopyObstacle `protobuf:"varint,8,opt,name=obstacle,proto3,enum=blixard.v1.CopyObstacle" json:"obstacle,omitempty"`
+	// The copy is being compared with the writer's, or repaired.
+	Verifying bool `protobuf:"varint,9,opt,name=verifying,proto3" json:"verifying,omitempty"`
+	// With verifying: how much of that is done, 0 to 100.
+	VerifyPercent uint32 `protobuf:"varint,10,opt,name=verify_percent,json=verifyPercent,proto3" json:"verify_percent,omitempty"`
+	// When the whole copy was last compared with the writer's, or first filled; unset: never.
+	VerifyTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=verify_time,json=verifyTime,proto3" json:"verify_time,omitempty"`
+	// The regions in which the copy differs from the writer's although it lacks no write, in ascending
+	// order. There are at most 64, so a region may include equal bytes. See RepairVolume.
+	Differences   []*VolumeRegion `protobuf:"bytes,12,rep,name=differences,proto3" json:"differences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -653,6 +741,94 @@ func (x *VolumeCopy) GetPartial() bool {
 	return false
 }
 
+func (x *VolumeCopy) GetObstacle() CopyObstacle {
+	if x != nil {
+		return x.Obstacle
+	}
+	return CopyObstacle_COPY_OBSTACLE_UNSPECIFIED
+}
+
+func (x *VolumeCopy) GetVerifying() bool {
+	if x != nil {
+		return x.Verifying
+	}
+	return false
+}
+
+func (x *VolumeCopy) GetVerifyPercent() uint32 {
+	if x != nil {
+		return x.VerifyPercent
+	}
+	return 0
+}
+
+func (x *VolumeCopy) GetVerifyTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.VerifyTime
+	}
+	return nil
+}
+
+func (x *VolumeCopy) GetDifferences() []*VolumeRegion {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
+}
+
+// VolumeRegion is a range of a volume.
+type VolumeRegion struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	OffsetBytes   uint64                 `protobuf:"varint,1,opt,name=offset_bytes,json=offsetBytes,proto3" json:"offset_bytes,omitempty"`
+	SizeBytes     uint64                 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeRegion) Reset() {
+	*x = VolumeRegion{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeRegion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeRegion) ProtoMessage() {}
+
+func (x *VolumeRegion) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeRegion.ProtoReflect.Descriptor instead.
+func (*VolumeRegion) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *VolumeRegion) GetOffsetBytes() uint64 {
+	if x != nil {
+		return x.OffsetBytes
+	}
+	return 0
+}
+
+func (x *VolumeRegion) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
 // VolumeUser is a VM that uses a volume.
 type VolumeUser struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -664,7 +840,7 @@ type VolumeUser struct {
 
 func (x *VolumeUser) Reset() {
 	*x = VolumeUser{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +852,7 @@ func (x *VolumeUser) String() string {
 func (*VolumeUser) ProtoMessage() {}
 
 func (x *VolumeUser) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +865,7 @@ func (x *VolumeUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeUser.ProtoReflect.Descriptor instead.
 func (*VolumeUser) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VolumeUser) GetVm() string {
@@ -721,7 +897,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +909,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +922,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateVolumeRequest) GetRequestId() string {
@@ -802,7 +978,7 @@ type GetVolumeRequest struct {
 
 func (x *GetVolumeRequest) Reset() {
 	*x = GetVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +990,7 @@ func (x *GetVolumeRequest) String() string {
 func (*GetVolumeRequest) ProtoMessage() {}
 
 func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +1003,7 @@ func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetVolumeRequest) GetName() string {
@@ -859,7 +1035,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +1047,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +1060,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListVolumesRequest) GetPageSize() uint32 {
@@ -930,7 +1106,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1118,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1131,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -1001,7 +1177,7 @@ type UnknownVolume struct {
 
 func (x *UnknownVolume) Reset() {
 	*x = UnknownVolume{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1189,7 @@ func (x *UnknownVolume) String() string {
 func (*UnknownVolume) ProtoMessage() {}
 
 func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1202,7 @@ func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnknownVolume.ProtoReflect.Descriptor instead.
 func (*UnknownVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UnknownVolume) GetId() string {
@@ -1075,7 +1251,7 @@ type UpdateVolumeRequest struct {
 
 func (x *UpdateVolumeRequest) Reset() {
 	*x = UpdateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1263,7 @@ func (x *UpdateVolumeRequest) String() string {
 func (*UpdateVolumeRequest) ProtoMessage() {}
 
 func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1276,7 @@ func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *UpdateVolumeRequest) GetRequestId() string {
@@ -1175,7 +1351,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1363,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1376,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() string {
@@ -1245,6 +1421,160 @@ func (x *RecoverVolumeRequest) GetValidateOnly() bool {
 	return false
 }
 
+type VerifyVolumeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyVolumeRequest) Reset() {
+	*x = VerifyVolumeRequest{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyVolumeRequest) ProtoMessage() {}
+
+func (x *VerifyVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyVolumeRequest.ProtoReflect.Descriptor instead.
+func (*VerifyVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *VerifyVolumeRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *VerifyVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VerifyVolumeRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *VerifyVolumeRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type RepairVolumeRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The name of the host whose version is kept.
+	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	// Only check that a repair is needed and possible, and return the unchanged volume.
+	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepairVolumeRequest) Reset() {
+	*x = RepairVolumeRequest{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepairVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepairVolumeRequest) ProtoMessage() {}
+
+func (x *RepairVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepairVolumeRequest.ProtoReflect.Descriptor instead.
+func (*RepairVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RepairVolumeRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *RepairVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RepairVolumeRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *RepairVolumeRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RepairVolumeRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RepairVolumeRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
 type DeleteVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1257,7 +1587,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1599,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1612,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeleteVolumeRequest) GetRequestId() string {
@@ -1349,14 +1679,16 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12,\n" +
 	"\x05users\x18\x05 \x03(\v2\x16.blixard.v1.VolumeUserR\x05users\x129\n" +
-	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc2\x01\n" +
+	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xe3\x01\n" +
 	"\vReplication\x12#\n" +
 	"\rwanted_copies\x18\x01 \x01(\rR\fwantedCopies\x12.\n" +
 	"\x06copies\x18\x02 \x03(\v2\x16.blixard.v1.VolumeCopyR\x06copies\x12\x1d\n" +
 	"\n" +
 	"restart_vm\x18\x03 \x01(\tR\trestartVm\x12!\n" +
 	"\frecover_from\x18\x04 \x01(\tR\vrecoverFrom\x12\x1c\n" +
-	"\tsearching\x18\x05 \x01(\bR\tsearching\"\xcd\x01\n" +
+	"\tsearching\x18\x05 \x01(\bR\tsearching\x12\x1f\n" +
+	"\vrepair_from\x18\x06 \x01(\tR\n" +
+	"repairFrom\"\xc1\x03\n" +
 	"\n" +
 	"VolumeCopy\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12+\n" +
@@ -1365,7 +1697,18 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\acurrent\x18\x04 \x01(\bR\acurrent\x12\x18\n" +
 	"\apercent\x18\x05 \x01(\rR\apercent\x12\x18\n" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x18\n" +
-	"\apartial\x18\a \x01(\bR\apartial\"9\n" +
+	"\apartial\x18\a \x01(\bR\apartial\x124\n" +
+	"\bobstacle\x18\b \x01(\x0e2\x18.blixard.v1.CopyObstacleR\bobstacle\x12\x1c\n" +
+	"\tverifying\x18\t \x01(\bR\tverifying\x12%\n" +
+	"\x0everify_percent\x18\n" +
+	" \x01(\rR\rverifyPercent\x12;\n" +
+	"\vverify_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"verifyTime\x12:\n" +
+	"\vdifferences\x18\f \x03(\v2\x18.blixard.v1.VolumeRegionR\vdifferences\"P\n" +
+	"\fVolumeRegion\x12!\n" +
+	"\foffset_bytes\x18\x01 \x01(\x04R\voffsetBytes\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"9\n" +
 	"\n" +
 	"VolumeUser\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1b\n" +
@@ -1432,6 +1775,20 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12#\n" +
 	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\"v\n" +
+	"\x13VerifyVolumeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xaf\x01\n" +
+	"\x13RepairVolumeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x12#\n" +
+	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\"v\n" +
 	"\x13DeleteVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1449,7 +1806,15 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x12VOLUME_PHASE_READY\x10\x03\x12\x17\n" +
 	"\x13VOLUME_PHASE_FAILED\x10\x04\x12\x15\n" +
 	"\x11VOLUME_PHASE_LOST\x10\x05\x12\x19\n" +
-	"\x15VOLUME_PHASE_DELETING\x10\x06*\xd2\x01\n" +
+	"\x15VOLUME_PHASE_DELETING\x10\x06*\xe0\x01\n" +
+	"\fCopyObstacle\x12\x1d\n" +
+	"\x19COPY_OBSTACLE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14COPY_OBSTACLE_QUEUED\x10\x01\x12\x1d\n" +
+	"\x19COPY_OBSTACLE_UNREACHABLE\x10\x02\x12\x1a\n" +
+	"\x16COPY_OBSTACLE_TOO_SLOW\x10\x03\x12#\n" +
+	"\x1fCOPY_OBSTACLE_WRITER_UNREADABLE\x10\x04\x12\x18\n" +
+	"\x14COPY_OBSTACLE_SHRUNK\x10\x05\x12\x1d\n" +
+	"\x19COPY_OBSTACLE_ROLLED_BACK\x10\x06*\xd2\x01\n" +
 	"\tCopyState\x12\x1a\n" +
 	"\x16COPY_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13COPY_STATE_CREATING\x10\x01\x12\x1a\n" +
@@ -1458,13 +1823,15 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x11COPY_STATE_ABSENT\x10\x04\x12\x15\n" +
 	"\x11COPY_STATE_FAILED\x10\x05\x12\x17\n" +
 	"\x13COPY_STATE_REMOVING\x10\x06\x12\x17\n" +
-	"\x13COPY_STATE_OUTDATED\x10\a2\xbe\x03\n" +
+	"\x13COPY_STATE_OUTDATED\x10\a2\xc8\x04\n" +
 	"\rVolumeService\x12C\n" +
 	"\fCreateVolume\x12\x1f.blixard.v1.CreateVolumeRequest\x1a\x12.blixard.v1.Volume\x12B\n" +
 	"\tGetVolume\x12\x1c.blixard.v1.GetVolumeRequest\x1a\x12.blixard.v1.Volume\"\x03\x90\x02\x01\x12S\n" +
 	"\vListVolumes\x12\x1e.blixard.v1.ListVolumesRequest\x1a\x1f.blixard.v1.ListVolumesResponse\"\x03\x90\x02\x01\x12C\n" +
 	"\fUpdateVolume\x12\x1f.blixard.v1.UpdateVolumeRequest\x1a\x12.blixard.v1.Volume\x12E\n" +
 	"\rRecoverVolume\x12 .blixard.v1.RecoverVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
+	"\fVerifyVolume\x12\x1f.blixard.v1.VerifyVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
+	"\fRepairVolume\x12\x1f.blixard.v1.RepairVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
 	"\fDeleteVolume\x12\x1f.blixard.v1.DeleteVolumeRequest\x1a\x12.blixard.v1.VolumeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -1479,73 +1846,84 @@ func file_blixard_v1_volume_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_volume_proto_rawDescData
 }
 
-var file_blixard_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_blixard_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_blixard_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.v1.VolumeFormat
 	(VolumePhase)(0),              // 1: blixard.v1.VolumePhase
-	(CopyState)(0),                // 2: blixard.v1.CopyState
-	(*Volume)(nil),                // 3: blixard.v1.Volume
-	(*VolumeSpec)(nil),            // 4: blixard.v1.VolumeSpec
-	(*VolumeStatus)(nil),          // 5: blixard.v1.VolumeStatus
-	(*Replication)(nil),           // 6: blixard.v1.Replication
-	(*VolumeCopy)(nil),            // 7: blixard.v1.VolumeCopy
-	(*VolumeUser)(nil),            // 8: blixard.v1.VolumeUser
-	(*CreateVolumeRequest)(nil),   // 9: blixard.v1.CreateVolumeRequest
-	(*GetVolumeRequest)(nil),      // 10: blixard.v1.GetVolumeRequest
-	(*ListVolumesRequest)(nil),    // 11: blixard.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 12: blixard.v1.ListVolumesResponse
-	(*UnknownVolume)(nil),         // 13: blixard.v1.UnknownVolume
-	(*UpdateVolumeRequest)(nil),   // 14: blixard.v1.UpdateVolumeRequest
-	(*RecoverVolumeRequest)(nil),  // 15: blixard.v1.RecoverVolumeRequest
-	(*DeleteVolumeRequest)(nil),   // 16: blixard.v1.DeleteVolumeRequest
-	nil,                           // 17: blixard.v1.Volume.LabelsEntry
-	nil,                           // 18: blixard.v1.Volume.AnnotationsEntry
-	nil,                           // 19: blixard.v1.CreateVolumeRequest.LabelsEntry
-	nil,                           // 20: blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	nil,                           // 21: blixard.v1.ListVolumesRequest.LabelsEntry
-	nil,                           // 22: blixard.v1.UpdateVolumeRequest.LabelsEntry
-	nil,                           // 23: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
+	(CopyObstacle)(0),             // 2: blixard.v1.CopyObstacle
+	(CopyState)(0),                // 3: blixard.v1.CopyState
+	(*Volume)(nil),                // 4: blixard.v1.Volume
+	(*VolumeSpec)(nil),            // 5: blixard.v1.VolumeSpec
+	(*VolumeStatus)(nil),          // 6: blixard.v1.VolumeStatus
+	(*Replication)(nil),           // 7: blixard.v1.Replication
+	(*VolumeCopy)(nil),            // 8: blixard.v1.VolumeCopy
+	(*VolumeRegion)(nil),          // 9: blixard.v1.VolumeRegion
+	(*VolumeUser)(nil),            // 10: blixard.v1.VolumeUser
+	(*CreateVolumeRequest)(nil),   // 11: blixard.v1.CreateVolumeRequest
+	(*GetVolumeRequest)(nil),      // 12: blixard.v1.GetVolumeRequest
+	(*ListVolumesRequest)(nil),    // 13: blixard.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),   // 14: blixard.v1.ListVolumesResponse
+	(*UnknownVolume)(nil),         // 15: blixard.v1.UnknownVolume
+	(*UpdateVolumeRequest)(nil),   // 16: blixard.v1.UpdateVolumeRequest
+	(*RecoverVolumeRequest)(nil),  // 17: blixard.v1.RecoverVolumeRequest
+	(*VerifyVolumeRequest)(nil),   // 18: blixard.v1.VerifyVolumeRequest
+	(*RepairVolumeRequest)(nil),   // 19: blixard.v1.RepairVolumeRequest
+	(*DeleteVolumeRequest)(nil),   // 20: blixard.v1.DeleteVolumeRequest
+	nil,                           // 21: blixard.v1.Volume.LabelsEntry
+	nil,                           // 22: blixard.v1.Volume.AnnotationsEntry
+	nil,                           // 23: blixard.v1.CreateVolumeRequest.LabelsEntry
+	nil,                           // 24: blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	nil,                           // 25: blixard.v1.ListVolumesRequest.LabelsEntry
+	nil,                           // 26: blixard.v1.UpdateVolumeRequest.LabelsEntry
+	nil,                           // 27: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
 }
 var file_blixard_v1_volume_proto_depIdxs = []int32{
-	17, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
-	18, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
-	24, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
-	4,  // 3: blixard.v1.Volume.spec:type_name -> blixard.v1.VolumeSpec
-	5,  // 4: blixard.v1.Volume.status:type_name -> blixard.v1.VolumeStatus
+	21, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
+	22, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
+	28, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
+	5,  // 3: blixard.v1.Volume.spec:type_name -> blixard.v1.VolumeSpec
+	6,  // 4: blixard.v1.Volume.status:type_name -> blixard.v1.VolumeStatus
 	0,  // 5: blixard.v1.VolumeSpec.format:type_name -> blixard.v1.VolumeFormat
 	1,  // 6: blixard.v1.VolumeStatus.phase:type_name -> blixard.v1.VolumePhase
-	8,  // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
-	6,  // 8: blixard.v1.VolumeStatus.replication:type_name -> blixard.v1.Replication
-	7,  // 9: blixard.v1.Replication.copies:type_name -> blixard.v1.VolumeCopy
-	2,  // 10: blixard.v1.VolumeCopy.state:type_name -> blixard.v1.CopyState
-	19, // 11: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
-	20, // 12: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	4,  // 13: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	21, // 14: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
-	3,  // 15: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
-	13, // 16: blixard.v1.ListVolumesResponse.unknown_volumes:type_name -> blixard.v1.UnknownVolume
-	4,  // 17: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	22, // 18: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
-	23, // 19: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	9,  // 20: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
-	10, // 21: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
-	11, // 22: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
-	14, // 23: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
-	15, // 24: blixard.v1.VolumeService.RecoverVolume:input_type -> blixard.v1.RecoverVolumeRequest
-	16, // 25: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
-	3,  // 26: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
-	3,  // 27: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
-	12, // 28: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
-	3,  // 29: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
-	3,  // 30: blixard.v1.VolumeService.RecoverVolume:output_type -> blixard.v1.Volume
-	3,  // 31: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
-	26, // [26:32] is the sub-list for method output_type
-	20, // [20:26] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	10, // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
+	7,  // 8: blixard.v1.VolumeStatus.replication:type_name -> blixard.v1.Replication
+	8,  // 9: blixard.v1.Replication.copies:type_name -> blixard.v1.VolumeCopy
+	3,  // 10: blixard.v1.VolumeCopy.state:type_name -> blixard.v1.CopyState
+	2,  // 11: blixard.v1.VolumeCopy.obstacle:type_name -> blixard.v1.CopyObstacle
+	28, // 12: blixard.v1.VolumeCopy.verify_time:type_name -> google.protobuf.Timestamp
+	9,  // 13: blixard.v1.VolumeCopy.differences:type_name -> blixard.v1.VolumeRegion
+	23, // 14: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
+	24, // 15: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	5,  // 16: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	25, // 17: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
+	4,  // 18: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
+	15, // 19: blixard.v1.ListVolumesResponse.unknown_volumes:type_name -> blixard.v1.UnknownVolume
+	5,  // 20: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	26, // 21: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
+	27, // 22: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	11, // 23: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
+	12, // 24: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
+	13, // 25: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
+	16, // 26: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
+	17, // 27: blixard.v1.VolumeService.RecoverVolume:input_type -> blixard.v1.RecoverVolumeRequest
+	18, // 28: blixard.v1.VolumeService.VerifyVolume:input_type -> blixard.v1.VerifyVolumeRequest
+	19, // 29: blixard.v1.VolumeService.RepairVolume:input_type -> blixard.v1.RepairVolumeRequest
+	20, // 30: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
+	4,  // 31: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
+	4,  // 32: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
+	14, // 33: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
+	4,  // 34: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
+	4,  // 35: blixard.v1.VolumeService.RecoverVolume:output_type -> blixard.v1.Volume
+	4,  // 36: blixard.v1.VolumeService.VerifyVolume:output_type -> blixard.v1.Volume
+	4,  // 37: blixard.v1.VolumeService.RepairVolume:output_type -> blixard.v1.Volume
+	4,  // 38: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
+	31, // [31:39] is the sub-list for method output_type
+	23, // [23:31] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_volume_proto_init() }
@@ -1558,8 +1936,8 @@ func file_blixard_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_volume_proto_rawDesc), len(file_blixard_v1_volume_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   21,
+			NumEnums:      4,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

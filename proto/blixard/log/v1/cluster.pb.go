@@ -137,6 +137,8 @@ type Settings struct {
 	CopyAbsenceMs uint32 `protobuf:"varint,381,opt,name=copy_absence_ms,json=copyAbsenceMs,proto3" json:"copy_absence_ms,omitempty"`
 	// The limit for bringing one copy up to date, in MiB per second.
 	CatchUpMib uint32 `protobuf:"varint,382,opt,name=catch_up_mib,json=catchUpMib,proto3" json:"catch_up_mib,omitempty"`
+	// The time between two verifications of a mirror, in milliseconds.
+	VerifyIntervalMs uint32 `protobuf:"varint,383,opt,name=verify_interval_ms,json=verifyIntervalMs,proto3" json:"verify_interval_ms,omitempty"`
 	// How long a voter may be absent before a standby server replaces it, in milliseconds.
 	ServerAbsenceMs uint32 `protobuf:"varint,440,opt,name=server_absence_ms,json=serverAbsenceMs,proto3" json:"server_absence_ms,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -274,6 +276,13 @@ func (x *Settings) GetCopyAbsenceMs() uint32 {
 func (x *Settings) GetCatchUpMib() uint32 {
 	if x != nil {
 		return x.CatchUpMib
+	}
+	return 0
+}
+
+func (x *Settings) GetVerifyIntervalMs() uint32 {
+	if x != nil {
+		return x.VerifyIntervalMs
 	}
 	return 0
 }
@@ -1046,7 +1055,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xf5\x04\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xa4\x05\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1063,7 +1072,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x0edefault_copies\x18\xfc\x02 \x01(\rR\rdefaultCopies\x12'\n" +
 	"\x0fcopy_absence_ms\x18\xfd\x02 \x01(\rR\rcopyAbsenceMs\x12!\n" +
 	"\fcatch_up_mib\x18\xfe\x02 \x01(\rR\n" +
-	"catchUpMib\x12+\n" +
+	"catchUpMib\x12-\n" +
+	"\x12verify_interval_ms\x18\xff\x02 \x01(\rR\x10verifyIntervalMs\x12+\n" +
 	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMsB\f\n" +
 	"\n" +
 	"_block_lan\"T\n" +

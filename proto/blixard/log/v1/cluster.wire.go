@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3059) + uint(3059-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3106) + uint(3106-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -58,6 +58,9 @@ func (x *Settings) sizeWire() (n int) {
 	if x.CatchUpMib != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.CatchUpMib))
 	}
+	if x.VerifyIntervalMs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.VerifyIntervalMs))
+	}
 	if x.ServerAbsenceMs != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ServerAbsenceMs))
 	}
@@ -73,6 +76,10 @@ func (x *Settings) writeWire(b []byte, i int) int {
 	if x.ServerAbsenceMs != 0 {
 		i = putVarint(b, i, uint64(x.ServerAbsenceMs))
 		i = putVarint(b, i, 3520)
+	}
+	if x.VerifyIntervalMs != 0 {
+		i = putVarint(b, i, uint64(x.VerifyIntervalMs))
+		i = putVarint(b, i, 3064)
 	}
 	if x.CatchUpMib != 0 {
 		i = putVarint(b, i, uint64(x.CatchUpMib))
@@ -170,6 +177,8 @@ func (x *Settings) readWire(r reader) {
 			x.CopyAbsenceMs = uint32(r.varint())
 		case 3056:
 			x.CatchUpMib = uint32(r.varint())
+		case 3064:
+			x.VerifyIntervalMs = uint32(r.varint())
 		case 3520:
 			x.ServerAbsenceMs = uint32(r.varint())
 		default:
@@ -198,6 +207,7 @@ func (x *Settings) shallow() *Settings {
 		DefaultCopies:         x.DefaultCopies,
 		CopyAbsenceMs:         x.CopyAbsenceMs,
 		CatchUpMib:            x.CatchUpMib,
+		VerifyIntervalMs:      x.VerifyIntervalMs,
 		ServerAbsenceMs:       x.ServerAbsenceMs,
 		unknownFields:         cloneList(x.unknownFields),
 	}
@@ -230,6 +240,7 @@ func (x *Settings) equal(y *Settings) bool {
 		x.DefaultCopies == y.DefaultCopies &&
 		x.CopyAbsenceMs == y.CopyAbsenceMs &&
 		x.CatchUpMib == y.CatchUpMib &&
+		x.VerifyIntervalMs == y.VerifyIntervalMs &&
 		x.ServerAbsenceMs == y.ServerAbsenceMs &&
 		equalList(x.unknownFields, y.unknownFields)
 }

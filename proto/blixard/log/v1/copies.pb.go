@@ -665,9 +665,13 @@ type Mirror struct {
 	// The logged time at which the copy was last compared completely.
 	VerifiedAt uint64 `protobuf:"varint,16,opt,name=verified_at,json=verifiedAt,proto3" json:"verified_at,omitempty"`
 	// The ranges in which the copy may differ from the writer although it lacks no write; ascending, at most 64.
-	Differences   []*Extent `protobuf:"bytes,17,rep,name=differences,proto3" json:"differences,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Differences []*Extent `protobuf:"bytes,17,rep,name=differences,proto3" json:"differences,omitempty"`
+	// With verification: a user waits for its result.
+	VerificationRequested bool `protobuf:"varint,18,opt,name=verification_requested,json=verificationRequested,proto3" json:"verification_requested,omitempty"`
+	// See CopyPeer.
+	FillsUnreadable bool `protobuf:"varint,19,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Mirror) Reset() {
@@ -817,6 +821,20 @@ func (x *Mirror) GetDifferences() []*Extent {
 		return x.Differences
 	}
 	return nil
+}
+
+func (x *Mirror) GetVerificationRequested() bool {
+	if x != nil {
+		return x.VerificationRequested
+	}
+	return false
+}
+
+func (x *Mirror) GetFillsUnreadable() bool {
+	if x != nil {
+		return x.FillsUnreadable
+	}
+	return false
 }
 
 // CopyID identifies one file of a volume. A new file on the same host has another id.
@@ -1690,7 +1708,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
-	"resolution\"\xf1\x04\n" +
+	"resolution\"\xd3\x05\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
 	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +
@@ -1712,7 +1730,9 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fverification\x18\x0f \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x12\x1f\n" +
 	"\vverified_at\x18\x10 \x01(\x04R\n" +
 	"verifiedAt\x128\n" +
-	"\vdifferences\x18\x11 \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\"5\n" +
+	"\vdifferences\x18\x11 \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x125\n" +
+	"\x16verification_requested\x18\x12 \x01(\bR\x15verificationRequested\x12)\n" +
+	"\x10fills_unreadable\x18\x13 \x01(\bR\x0ffillsUnreadable\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xe4\x03\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4699) + uint(4699-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4797) + uint(4797-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -607,6 +607,12 @@ func (x *Mirror) sizeWire() (n int) {
 	for _, v := range x.Differences {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.VerificationRequested {
+		n += 2 + 1
+	}
+	if x.FillsUnreadable {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -616,6 +622,14 @@ func (x *Mirror) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.FillsUnreadable {
+		i = putBool(b, i, x.FillsUnreadable)
+		i = putVarint(b, i, 152)
+	}
+	if x.VerificationRequested {
+		i = putBool(b, i, x.VerificationRequested)
+		i = putVarint(b, i, 144)
+	}
 	for k := len(x.Differences) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -739,6 +753,10 @@ func (x *Mirror) readWire(r reader) {
 			x.VerifiedAt = uint64(r.varint())
 		case 138:
 			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
+		case 144:
+			x.VerificationRequested = r.varint() != 0
+		case 152:
+			x.FillsUnreadable = r.varint() != 0
 		default:
 			r.require(false)
 		}
@@ -750,24 +768,26 @@ func (x *Mirror) shallow() *Mirror {
 		return nil
 	}
 	return &Mirror{
-		InSync:         x.InSync,
-		Made:           x.Made,
-		Key:            x.Key,
-		Partial:        x.Partial,
-		Retiring:       x.Retiring,
-		Error:          x.Error,
-		AbsentSince:    x.AbsentSince,
-		Percent:        x.Percent,
-		Condition:      x.Condition,
-		Fault:          x.Fault,
-		JoinedRevision: x.JoinedRevision,
-		LeftAt:         x.LeftAt,
-		Superseded:     x.Superseded,
-		Queued:         x.Queued,
-		Verification:   x.Verification,
-		VerifiedAt:     x.VerifiedAt,
-		Differences:    cloneList(x.Differences),
-		unknownFields:  cloneList(x.unknownFields),
+		InSync:                x.InSync,
+		Made:                  x.Made,
+		Key:                   x.Key,
+		Partial:               x.Partial,
+		Retiring:              x.Retiring,
+		Error:                 x.Error,
+		AbsentSince:           x.AbsentSince,
+		Percent:               x.Percent,
+		Condition:             x.Condition,
+		Fault:                 x.Fault,
+		JoinedRevision:        x.JoinedRevision,
+		LeftAt:                x.LeftAt,
+		Superseded:            x.Superseded,
+		Queued:                x.Queued,
+		Verification:          x.Verification,
+		VerifiedAt:            x.VerifiedAt,
+		Differences:           cloneList(x.Differences),
+		VerificationRequested: x.VerificationRequested,
+		FillsUnreadable:       x.FillsUnreadable,
+		unknownFields:         cloneList(x.unknownFields),
 	}
 }
 
@@ -812,6 +832,8 @@ func (x *Mirror) equal(y *Mirror) bool {
 		x.Queued == y.Queued &&
 		x.Verification.equal(y.Verification) &&
 		x.VerifiedAt == y.VerifiedAt &&
+		x.VerificationRequested == y.VerificationRequested &&
+		x.FillsUnreadable == y.FillsUnreadable &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -323,6 +323,8 @@ type Command struct {
 	//	*Command_SetCopies
 	//	*Command_RecoverVolume
 	//	*Command_RepairCopies
+	//	*Command_VerifyVolume
+	//	*Command_RepairVolume
 	//	*Command_CreateToken
 	//	*Command_DeleteToken
 	//	*Command_Login
@@ -919,6 +921,24 @@ func (x *Command) GetRepairCopies() *RepairCopiesOp {
 	return nil
 }
 
+func (x *Command) GetVerifyVolume() *VerifyVolumeOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_VerifyVolume); ok {
+			return x.VerifyVolume
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRepairVolume() *RepairVolumeOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RepairVolume); ok {
+			return x.RepairVolume
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateToken() *CreateTokenOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateToken); ok {
@@ -1289,6 +1309,14 @@ type Command_RepairCopies struct {
 	RepairCopies *RepairCopiesOp `protobuf:"bytes,382,opt,name=repair_copies,json=repairCopies,proto3,oneof"`
 }
 
+type Command_VerifyVolume struct {
+	VerifyVolume *VerifyVolumeOp `protobuf:"bytes,383,opt,name=verify_volume,json=verifyVolume,proto3,oneof"`
+}
+
+type Command_RepairVolume struct {
+	RepairVolume *RepairVolumeOp `protobuf:"bytes,384,opt,name=repair_volume,json=repairVolume,proto3,oneof"`
+}
+
 type Command_CreateToken struct {
 	CreateToken *CreateTokenOp `protobuf:"bytes,401,opt,name=create_token,json=createToken,proto3,oneof"`
 }
@@ -1462,6 +1490,10 @@ func (*Command_SetCopies) isCommand_Op() {}
 func (*Command_RecoverVolume) isCommand_Op() {}
 
 func (*Command_RepairCopies) isCommand_Op() {}
+
+func (*Command_VerifyVolume) isCommand_Op() {}
+
+func (*Command_RepairVolume) isCommand_Op() {}
 
 func (*Command_CreateToken) isCommand_Op() {}
 
@@ -3538,6 +3570,105 @@ func (x *RecoverVolumeOp) GetFrom() string {
 	return ""
 }
 
+// VerifyVolumeOp orders the comparison of each in-sync mirror of a volume with the writer.
+type VerifyVolumeOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyVolumeOp) Reset() {
+	*x = VerifyVolumeOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyVolumeOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyVolumeOp) ProtoMessage() {}
+
+func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyVolumeOp.ProtoReflect.Descriptor instead.
+func (*VerifyVolumeOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *VerifyVolumeOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// RepairVolumeOp resolves the differences between the copies of a volume in favor of one of them.
+type RepairVolumeOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the host with that copy.
+	From          string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepairVolumeOp) Reset() {
+	*x = RepairVolumeOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepairVolumeOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepairVolumeOp) ProtoMessage() {}
+
+func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepairVolumeOp.ProtoReflect.Descriptor instead.
+func (*RepairVolumeOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *RepairVolumeOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RepairVolumeOp) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
 // RepairCopiesOp takes the next steps for volumes whose copies differ from their spec.
 type RepairCopiesOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3549,7 +3680,7 @@ type RepairCopiesOp struct {
 
 func (x *RepairCopiesOp) Reset() {
 	*x = RepairCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3692,7 @@ func (x *RepairCopiesOp) String() string {
 func (*RepairCopiesOp) ProtoMessage() {}
 
 func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +3705,7 @@ func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairCopiesOp.ProtoReflect.Descriptor instead.
 func (*RepairCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RepairCopiesOp) GetVolumes() []string {
@@ -3594,7 +3725,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3606,7 +3737,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3619,7 +3750,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -3646,7 +3777,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3789,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3802,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -3700,7 +3831,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3712,7 +3843,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3725,7 +3856,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -3751,7 +3882,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3894,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3907,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -3797,7 +3928,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3809,7 +3940,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3822,7 +3953,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -3864,7 +3995,7 @@ type AddSnapshotOp struct {
 
 func (x *AddSnapshotOp) Reset() {
 	*x = AddSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +4007,7 @@ func (x *AddSnapshotOp) String() string {
 func (*AddSnapshotOp) ProtoMessage() {}
 
 func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +4020,7 @@ func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSnapshotOp.ProtoReflect.Descriptor instead.
 func (*AddSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AddSnapshotOp) GetName() string {
@@ -3946,7 +4077,7 @@ type SnapshotAddedOp struct {
 
 func (x *SnapshotAddedOp) Reset() {
 	*x = SnapshotAddedOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4089,7 @@ func (x *SnapshotAddedOp) String() string {
 func (*SnapshotAddedOp) ProtoMessage() {}
 
 func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4102,7 @@ func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotAddedOp.ProtoReflect.Descriptor instead.
 func (*SnapshotAddedOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SnapshotAddedOp) GetName() string {
@@ -4005,7 +4136,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4148,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4161,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CordonOp) GetName() string {
@@ -4058,7 +4189,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4201,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4214,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DrainOp) GetName() string {
@@ -4116,7 +4247,7 @@ type RestoreNodeOp struct {
 
 func (x *RestoreNodeOp) Reset() {
 	*x = RestoreNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4128,7 +4259,7 @@ func (x *RestoreNodeOp) String() string {
 func (*RestoreNodeOp) ProtoMessage() {}
 
 func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4141,7 +4272,7 @@ func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNodeOp.ProtoReflect.Descriptor instead.
 func (*RestoreNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RestoreNodeOp) GetName() string {
@@ -4171,7 +4302,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4314,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4327,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4272,7 +4403,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4284,7 +4415,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4297,7 +4428,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4347,7 +4478,7 @@ type SetVoteOp struct {
 
 func (x *SetVoteOp) Reset() {
 	*x = SetVoteOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4359,7 +4490,7 @@ func (x *SetVoteOp) String() string {
 func (*SetVoteOp) ProtoMessage() {}
 
 func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4372,7 +4503,7 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
 func (*SetVoteOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetVoteOp) GetName() string {
@@ -4400,7 +4531,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4412,7 +4543,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4425,7 +4556,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4454,7 +4585,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4597,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4610,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4501,7 +4632,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4513,7 +4644,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4526,7 +4657,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4557,7 +4688,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4700,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4713,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4639,7 +4770,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4782,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4795,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4754,7 +4885,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4766,7 +4897,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4779,7 +4910,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4857,7 +4988,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +5000,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +5013,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Observation) GetUid() string {
@@ -5130,7 +5261,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5142,7 +5273,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5155,7 +5286,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5204,7 +5335,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5216,7 +5347,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5229,7 +5360,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5287,7 +5418,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5299,7 +5430,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5312,7 +5443,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5355,7 +5486,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +5498,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +5511,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5439,7 +5570,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5451,7 +5582,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5464,7 +5595,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5512,7 +5643,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5524,7 +5655,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5537,7 +5668,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5566,7 +5697,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5578,7 +5709,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5591,7 +5722,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5619,7 +5750,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5631,7 +5762,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5644,7 +5775,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5665,7 +5796,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5677,7 +5808,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5690,7 +5821,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5709,7 +5840,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5852,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5865,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5746,7 +5877,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +5889,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +5902,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -5793,7 +5924,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +5936,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +5949,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -5890,7 +6021,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5902,7 +6033,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5915,7 +6046,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Response) GetError() *Error {
@@ -6151,7 +6282,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6294,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6307,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *History) GetVm() string {
@@ -6210,7 +6341,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6222,7 +6353,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6235,7 +6366,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6292,7 +6423,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6304,7 +6435,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6317,7 +6448,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6354,7 +6485,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6366,7 +6497,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6379,7 +6510,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6497,7 +6628,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6640,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6653,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6704,7 +6835,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6716,7 +6847,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6729,7 +6860,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6765,7 +6896,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6777,7 +6908,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6790,7 +6921,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6866,7 +6997,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6878,7 +7009,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6891,7 +7022,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6911,7 +7042,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +7054,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7067,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Record) GetKey() []byte {
@@ -6967,7 +7098,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6979,7 +7110,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6992,7 +7123,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7021,7 +7152,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7033,7 +7164,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7046,7 +7177,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7078,7 +7209,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7090,7 +7221,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7103,7 +7234,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7138,7 +7269,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9%\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9&\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7216,7 +7347,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"set_copies\x18\xfc\x02 \x01(\v2\x1b.blixard.log.v1.SetCopiesOpH\x00R\tsetCopies\x12I\n" +
 	"\x0erecover_volume\x18\xfd\x02 \x01(\v2\x1f.blixard.log.v1.RecoverVolumeOpH\x00R\rrecoverVolume\x12F\n" +
-	"\rrepair_copies\x18\xfe\x02 \x01(\v2\x1e.blixard.log.v1.RepairCopiesOpH\x00R\frepairCopies\x12C\n" +
+	"\rrepair_copies\x18\xfe\x02 \x01(\v2\x1e.blixard.log.v1.RepairCopiesOpH\x00R\frepairCopies\x12F\n" +
+	"\rverify_volume\x18\xff\x02 \x01(\v2\x1e.blixard.log.v1.VerifyVolumeOpH\x00R\fverifyVolume\x12F\n" +
+	"\rrepair_volume\x18\x80\x03 \x01(\v2\x1e.blixard.log.v1.RepairVolumeOpH\x00R\frepairVolume\x12C\n" +
 	"\fcreate_token\x18\x91\x03 \x01(\v2\x1d.blixard.log.v1.CreateTokenOpH\x00R\vcreateToken\x12C\n" +
 	"\fdelete_token\x18\x92\x03 \x01(\v2\x1d.blixard.log.v1.DeleteTokenOpH\x00R\vdeleteToken\x120\n" +
 	"\x05login\x18\x93\x03 \x01(\v2\x17.blixard.log.v1.LoginOpH\x00R\x05login\x127\n" +
@@ -7400,6 +7533,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06copies\x18\x02 \x01(\rR\x06copies\"9\n" +
 	"\x0fRecoverVolumeOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\"$\n" +
+	"\x0eVerifyVolumeOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"8\n" +
+	"\x0eRepairVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\"*\n" +
 	"\x0eRepairCopiesOp\x12\x18\n" +
@@ -7741,7 +7879,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7778,251 +7916,255 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*GrowVolumeOp)(nil),            // 32: blixard.log.v1.GrowVolumeOp
 	(*SetCopiesOp)(nil),             // 33: blixard.log.v1.SetCopiesOp
 	(*RecoverVolumeOp)(nil),         // 34: blixard.log.v1.RecoverVolumeOp
-	(*RepairCopiesOp)(nil),          // 35: blixard.log.v1.RepairCopiesOp
-	(*DeleteVolumeOp)(nil),          // 36: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),        // 37: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),        // 38: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),       // 39: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),         // 40: blixard.log.v1.CloneSnapshotOp
-	(*AddSnapshotOp)(nil),           // 41: blixard.log.v1.AddSnapshotOp
-	(*SnapshotAddedOp)(nil),         // 42: blixard.log.v1.SnapshotAddedOp
-	(*CordonOp)(nil),                // 43: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),                 // 44: blixard.log.v1.DrainOp
-	(*RestoreNodeOp)(nil),           // 45: blixard.log.v1.RestoreNodeOp
-	(*AddNodeOp)(nil),               // 46: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 47: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 48: blixard.log.v1.SetVoteOp
-	(*AbsenceOp)(nil),               // 49: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 50: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 51: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 52: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 53: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 54: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 55: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 56: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 57: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 58: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 59: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 60: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 61: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 62: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 63: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 64: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 65: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 66: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 67: blixard.log.v1.Error
-	(*Response)(nil),                // 68: blixard.log.v1.Response
-	(*History)(nil),                 // 69: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 70: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 71: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 72: blixard.log.v1.Event
-	(*Meta)(nil),                    // 73: blixard.log.v1.Meta
-	(*KnownHistory)(nil),            // 74: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 75: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 76: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 77: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 78: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 79: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 80: blixard.log.v1.HostKey
-	nil,                             // 81: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 82: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 83: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 84: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 85: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 86: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 87: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 88: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 89: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 90: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 91: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 92: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 93: blixard.log.v1.DeleteSecretOp
-	(*Settings)(nil),                // 94: blixard.log.v1.Settings
-	(*Authority)(nil),               // 95: blixard.log.v1.Authority
-	(*VMSpec)(nil),                  // 96: blixard.log.v1.VMSpec
-	(*Pins)(nil),                    // 97: blixard.log.v1.Pins
-	(*VolumeReport)(nil),            // 98: blixard.log.v1.VolumeReport
-	(*Incarnation)(nil),             // 99: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 100: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 101: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 102: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),                 // 103: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 104: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 105: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 106: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 107: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 108: blixard.log.v1.HostNetwork
-	(Phase)(0),                      // 109: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 110: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 111: blixard.log.v1.Runner
-	(HealthState)(0),                // 112: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 113: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 114: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 115: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 116: blixard.log.v1.ReplicaState
-	(*MigrationProgress)(nil),       // 117: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 118: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 119: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 120: blixard.log.v1.VM
-	(*Node)(nil),                    // 121: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 122: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 123: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 124: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 125: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 126: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 127: blixard.log.v1.Token
-	(*User)(nil),                    // 128: blixard.log.v1.User
-	(*Session)(nil),                 // 129: blixard.log.v1.Session
-	(*Secret)(nil),                  // 130: blixard.log.v1.Secret
-	(*Generation)(nil),              // 131: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 132: google.protobuf.Timestamp
+	(*VerifyVolumeOp)(nil),          // 35: blixard.log.v1.VerifyVolumeOp
+	(*RepairVolumeOp)(nil),          // 36: blixard.log.v1.RepairVolumeOp
+	(*RepairCopiesOp)(nil),          // 37: blixard.log.v1.RepairCopiesOp
+	(*DeleteVolumeOp)(nil),          // 38: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 39: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 40: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 41: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 42: blixard.log.v1.CloneSnapshotOp
+	(*AddSnapshotOp)(nil),           // 43: blixard.log.v1.AddSnapshotOp
+	(*SnapshotAddedOp)(nil),         // 44: blixard.log.v1.SnapshotAddedOp
+	(*CordonOp)(nil),                // 45: blixard.log.v1.CordonOp
+	(*DrainOp)(nil),                 // 46: blixard.log.v1.DrainOp
+	(*RestoreNodeOp)(nil),           // 47: blixard.log.v1.RestoreNodeOp
+	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
+	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 57: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 69: blixard.log.v1.Error
+	(*Response)(nil),                // 70: blixard.log.v1.Response
+	(*History)(nil),                 // 71: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 74: blixard.log.v1.Event
+	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
+	(*KnownHistory)(nil),            // 76: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 77: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 78: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 79: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 80: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 81: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 82: blixard.log.v1.HostKey
+	nil,                             // 83: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 84: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 85: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 86: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 87: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 88: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 89: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 90: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 91: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 92: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 93: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 94: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 95: blixard.log.v1.DeleteSecretOp
+	(*Settings)(nil),                // 96: blixard.log.v1.Settings
+	(*Authority)(nil),               // 97: blixard.log.v1.Authority
+	(*VMSpec)(nil),                  // 98: blixard.log.v1.VMSpec
+	(*Pins)(nil),                    // 99: blixard.log.v1.Pins
+	(*VolumeReport)(nil),            // 100: blixard.log.v1.VolumeReport
+	(*Incarnation)(nil),             // 101: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 102: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 103: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 104: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),                 // 105: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 106: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 107: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 108: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 109: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 110: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 111: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 112: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 113: blixard.log.v1.Runner
+	(HealthState)(0),                // 114: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 115: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 116: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 117: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 118: blixard.log.v1.ReplicaState
+	(*MigrationProgress)(nil),       // 119: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 120: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 121: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 122: blixard.log.v1.VM
+	(*Node)(nil),                    // 123: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 124: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 125: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 126: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 127: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 128: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 129: blixard.log.v1.Token
+	(*User)(nil),                    // 130: blixard.log.v1.User
+	(*Session)(nil),                 // 131: blixard.log.v1.Session
+	(*Secret)(nil),                  // 132: blixard.log.v1.Secret
+	(*Generation)(nil),              // 133: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 134: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	83,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	85,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	43,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	46,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	47,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	52,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	53,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	57,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	59,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	60,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	61,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	65,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	66,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	45,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	48,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	49,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	54,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	55,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	59,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	61,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	62,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	63,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	67,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	68,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	58,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	60,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	44,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	45,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
+	46,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	47,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
 	26,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
 	27,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
 	28,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
 	29,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
 	30,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	37,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	38,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	39,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	40,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	41,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	42,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	39,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	40,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	41,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	42,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	43,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	44,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
 	14,  // 39: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
 	15,  // 40: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
 	18,  // 41: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	51,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	50,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	53,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	52,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
 	23,  // 44: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
 	24,  // 45: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
 	25,  // 46: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
 	31,  // 47: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
 	32,  // 48: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	36,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	38,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
 	33,  // 50: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
 	34,  // 51: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	35,  // 52: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	84,  // 53: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	85,  // 54: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	86,  // 55: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	87,  // 56: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	88,  // 57: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	89,  // 58: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	90,  // 59: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	48,  // 60: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
-	49,  // 61: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 62: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	79,  // 63: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	91,  // 64: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	92,  // 65: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	93,  // 66: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	6,   // 67: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	62,  // 68: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	63,  // 69: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	64,  // 70: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	81,  // 71: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	82,  // 72: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 73: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	94,  // 74: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	46,  // 75: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	95,  // 76: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	96,  // 77: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	78,  // 78: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	96,  // 79: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	97,  // 80: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	46,  // 81: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 82: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	98,  // 83: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	17,  // 84: blixard.log.v1.FoundOp.left_behind:type_name -> blixard.log.v1.FoundVM
-	99,  // 85: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	46,  // 86: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	94,  // 87: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	100, // 88: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	101, // 89: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	102, // 90: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	96,  // 91: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	96,  // 92: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	103, // 93: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	104, // 94: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	105, // 95: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	55,  // 96: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	105, // 97: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	54,  // 98: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	106, // 99: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	107, // 100: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	108, // 101: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	99,  // 102: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	109, // 103: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	110, // 104: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	111, // 105: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	112, // 106: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	113, // 107: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	114, // 108: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	115, // 109: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	56,  // 110: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	116, // 111: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	1,   // 112: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	117, // 113: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	118, // 114: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	119, // 115: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 116: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	67,  // 117: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	120, // 118: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	121, // 119: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	122, // 120: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	94,  // 121: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	123, // 122: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	124, // 123: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	125, // 124: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	126, // 125: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	127, // 126: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	128, // 127: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	129, // 128: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	119, // 129: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	130, // 130: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	131, // 131: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	68,  // 132: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	94,  // 133: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	97,  // 134: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	74,  // 135: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	132, // 136: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	121, // 137: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	77,  // 138: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	80,  // 139: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	140, // [140:140] is the sub-list for method output_type
-	140, // [140:140] is the sub-list for method input_type
-	140, // [140:140] is the sub-list for extension type_name
-	140, // [140:140] is the sub-list for extension extendee
-	0,   // [0:140] is the sub-list for field type_name
+	37,  // 52: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	35,  // 53: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	36,  // 54: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	86,  // 55: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	87,  // 56: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	88,  // 57: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	89,  // 58: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	90,  // 59: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	91,  // 60: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	92,  // 61: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	50,  // 62: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	51,  // 63: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 64: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	81,  // 65: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	93,  // 66: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	94,  // 67: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	95,  // 68: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	6,   // 69: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	64,  // 70: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	65,  // 71: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	66,  // 72: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	83,  // 73: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	84,  // 74: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 75: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	96,  // 76: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	48,  // 77: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	97,  // 78: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	98,  // 79: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	80,  // 80: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	98,  // 81: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	99,  // 82: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	48,  // 83: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 84: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	100, // 85: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
+	17,  // 86: blixard.log.v1.FoundOp.left_behind:type_name -> blixard.log.v1.FoundVM
+	101, // 87: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	48,  // 88: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	96,  // 89: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	102, // 90: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	103, // 91: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	104, // 92: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	98,  // 93: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	98,  // 94: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	105, // 95: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	106, // 96: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	107, // 97: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 98: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	107, // 99: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 100: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	108, // 101: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	109, // 102: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	110, // 103: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	101, // 104: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	111, // 105: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	112, // 106: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	113, // 107: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	114, // 108: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	115, // 109: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	116, // 110: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	117, // 111: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	58,  // 112: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	118, // 113: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	1,   // 114: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	119, // 115: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	120, // 116: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	121, // 117: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 118: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	69,  // 119: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	122, // 120: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	123, // 121: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	124, // 122: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	96,  // 123: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	125, // 124: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	126, // 125: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	127, // 126: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	128, // 127: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	129, // 128: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	130, // 129: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	131, // 130: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	121, // 131: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	132, // 132: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	133, // 133: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	70,  // 134: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	96,  // 135: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	99,  // 136: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	76,  // 137: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	134, // 138: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	123, // 139: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	79,  // 140: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	82,  // 141: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	142, // [142:142] is the sub-list for method output_type
+	142, // [142:142] is the sub-list for method input_type
+	142, // [142:142] is the sub-list for extension type_name
+	142, // [142:142] is the sub-list for extension extendee
+	0,   // [0:142] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8092,6 +8234,8 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetCopies)(nil),
 		(*Command_RecoverVolume)(nil),
 		(*Command_RepairCopies)(nil),
+		(*Command_VerifyVolume)(nil),
+		(*Command_RepairVolume)(nil),
 		(*Command_CreateToken)(nil),
 		(*Command_DeleteToken)(nil),
 		(*Command_Login)(nil),
@@ -8114,7 +8258,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[17].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[65].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8135,7 +8279,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   80,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17636) + uint(17636-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17876) + uint(17876-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -149,6 +149,10 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.RecoverVolume.sizeWire())
 	case *Command_RepairCopies:
 		n += 2 + protowire.SizeBytes(o.RepairCopies.sizeWire())
+	case *Command_VerifyVolume:
+		n += 2 + protowire.SizeBytes(o.VerifyVolume.sizeWire())
+	case *Command_RepairVolume:
+		n += 2 + protowire.SizeBytes(o.RepairVolume.sizeWire())
 	case *Command_CreateToken:
 		n += 2 + protowire.SizeBytes(o.CreateToken.sizeWire())
 	case *Command_DeleteToken:
@@ -553,6 +557,20 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 3058)
+	case *Command_VerifyVolume:
+		{
+			end := i
+			i = o.VerifyVolume.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3066)
+	case *Command_RepairVolume:
+		{
+			end := i
+			i = o.RepairVolume.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3074)
 	case *Command_CreateToken:
 		{
 			end := i
@@ -916,6 +934,12 @@ func (x *Command) readWire(r reader) {
 		case 3058:
 			r.require(x.Op == nil)
 			x.Op = &Command_RepairCopies{readInto(new(RepairCopiesOp), r.nested())}
+		case 3066:
+			r.require(x.Op == nil)
+			x.Op = &Command_VerifyVolume{readInto(new(VerifyVolumeOp), r.nested())}
+		case 3074:
+			r.require(x.Op == nil)
+			x.Op = &Command_RepairVolume{readInto(new(RepairVolumeOp), r.nested())}
 		case 3210:
 			r.require(x.Op == nil)
 			x.Op = &Command_CreateToken{readInto(new(CreateTokenOp), r.nested())}
@@ -1107,6 +1131,10 @@ func (x *Command) clone() *Command {
 		x.Op = &Command_RecoverVolume{o.RecoverVolume.clone()}
 	case *Command_RepairCopies:
 		x.Op = &Command_RepairCopies{o.RepairCopies.clone()}
+	case *Command_VerifyVolume:
+		x.Op = &Command_VerifyVolume{o.VerifyVolume.clone()}
+	case *Command_RepairVolume:
+		x.Op = &Command_RepairVolume{o.RepairVolume.clone()}
 	case *Command_CreateToken:
 		x.Op = &Command_CreateToken{o.CreateToken.clone()}
 	case *Command_DeleteToken:
@@ -1354,6 +1382,14 @@ func (x *Command) equal(y *Command) bool {
 		}
 	case *Command_RepairCopies:
 		if p, ok := y.Op.(*Command_RepairCopies); !ok || !(o.RepairCopies.equal(p.RepairCopies)) {
+			return false
+		}
+	case *Command_VerifyVolume:
+		if p, ok := y.Op.(*Command_VerifyVolume); !ok || !(o.VerifyVolume.equal(p.VerifyVolume)) {
+			return false
+		}
+	case *Command_RepairVolume:
+		if p, ok := y.Op.(*Command_RepairVolume); !ok || !(o.RepairVolume.equal(p.RepairVolume)) {
 			return false
 		}
 	case *Command_CreateToken:
@@ -4320,6 +4356,135 @@ func (x *RecoverVolumeOp) clone() *RecoverVolumeOp {
 }
 
 func (x *RecoverVolumeOp) equal(y *RecoverVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.From == y.From &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *VerifyVolumeOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VerifyVolumeOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *VerifyVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *VerifyVolumeOp) shallow() *VerifyVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &VerifyVolumeOp{
+		Name:          x.Name,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *VerifyVolumeOp) clone() *VerifyVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VerifyVolumeOp) equal(y *VerifyVolumeOp) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		equalList(x.unknownFields, y.unknownFields)
+}
+
+func (x *RepairVolumeOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.From) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.From))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RepairVolumeOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.From) > 0 {
+		i = putString(b, i, x.From)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *RepairVolumeOp) readWire(r reader) {
+	for len(r.b) > 0 {
+		switch r.varint() {
+		case 10:
+			x.Name = r.string()
+		case 18:
+			x.From = r.string()
+		default:
+			r.require(false)
+		}
+	}
+}
+
+func (x *RepairVolumeOp) shallow() *RepairVolumeOp {
+	if x == nil {
+		return nil
+	}
+	return &RepairVolumeOp{
+		Name:          x.Name,
+		From:          x.From,
+		unknownFields: cloneList(x.unknownFields),
+	}
+}
+
+func (x *RepairVolumeOp) clone() *RepairVolumeOp {
+	if x = x.shallow(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *RepairVolumeOp) equal(y *RepairVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}

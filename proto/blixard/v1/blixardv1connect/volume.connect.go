@@ -47,6 +47,12 @@ const (
 	// VolumeServiceRecoverVolumeProcedure is the fully-qualified name of the VolumeService's
 	// RecoverVolume RPC.
 	VolumeServiceRecoverVolumeProcedure = "/blixard.v1.VolumeService/RecoverVolume"
+	// VolumeServiceVerifyVolumeProcedure is the fully-qualified name of the VolumeService's
+	// VerifyVolume RPC.
+	VolumeServiceVerifyVolumeProcedure = "/blixard.v1.VolumeService/VerifyVolume"
+	// VolumeServiceRepairVolumeProcedure is the fully-qualified name of the VolumeService's
+	// RepairVolume RPC.
+	VolumeServiceRepairVolumeProcedure = "/blixard.v1.VolumeService/RepairVolume"
 	// VolumeServiceDeleteVolumeProcedure is the fully-qualified name of the VolumeService's
 	// DeleteVolume RPC.
 	VolumeServiceDeleteVolumeProcedure = "/blixard.v1.VolumeService/DeleteVolume"
@@ -65,6 +71,12 @@ type VolumeServiceClient interface {
 	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
 	// lacks. That takes effect when no VM can write to the old writer's copy any more.
 	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
+	// VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+	// data. VolumeCopy shows the progress and the result.
+	VerifyVolume(context.Context, *v1.VerifyVolumeRequest) (*v1.Volume, error)
+	// RepairVolume begins to overwrite the regions that differ with the version of one copy. Each host
+	// saves the version that it overwrites. If the writer's copy changes, the VM that writes it restarts.
+	RepairVolume(context.Context, *v1.RepairVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
@@ -112,6 +124,18 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("RecoverVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		verifyVolume: connect.NewClient[v1.VerifyVolumeRequest, v1.Volume](
+			httpClient,
+			baseURL+VolumeServiceVerifyVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("VerifyVolume")),
+			connect.WithClientOptions(opts...),
+		),
+		repairVolume: connect.NewClient[v1.RepairVolumeRequest, v1.Volume](
+			httpClient,
+			baseURL+VolumeServiceRepairVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("RepairVolume")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteVolume: connect.NewClient[v1.DeleteVolumeRequest, v1.Volume](
 			httpClient,
 			baseURL+VolumeServiceDeleteVolumeProcedure,
@@ -128,6 +152,8 @@ type volumeServiceClient struct {
 	listVolumes   *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
 	updateVolume  *connect.Client[v1.UpdateVolumeRequest, v1.Volume]
 	recoverVolume *connect.Client[v1.RecoverVolumeRequest, v1.Volume]
+	verifyVolume  *connect.Client[v1.VerifyVolumeRequest, v1.Volume]
+	repairVolume  *connect.Client[v1.RepairVolumeRequest, v1.Volume]
 	deleteVolume  *connect.Client[v1.DeleteVolumeRequest, v1.Volume]
 }
 
@@ -176,6 +202,24 @@ func (c *volumeServiceClient) RecoverVolume(ctx context.Context, req *v1.Recover
 	return nil, err
 }
 
+// VerifyVolume calls blixard.v1.VolumeService.VerifyVolume.
+func (c *volumeServiceClient) VerifyVolume(ctx context.Context, req *v1.VerifyVolumeRequest) (*v1.Volume, error) {
+	response, err := c.verifyVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// RepairVolume calls blixard.v1.VolumeService.RepairVolume.
+func (c *volumeServiceClient) RepairVolume(ctx context.Context, req *v1.RepairVolumeRequest) (*v1.Volume, error) {
+	response, err := c.repairVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DeleteVolume calls blixard.v1.VolumeService.DeleteVolume.
 func (c *volumeServiceClient) DeleteVolume(ctx context.Context, req *v1.DeleteVolumeRequest) (*v1.Volume, error) {
 	response, err := c.deleteVolume.CallUnary(ctx, connect.NewRequest(req))
@@ -198,6 +242,12 @@ type VolumeServiceHandler interface {
 	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
 	// lacks. That takes effect when no VM can write to the old writer's copy any more.
 	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
+	// VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+	// data. VolumeCopy shows the progress and the result.
+	VerifyVolume(context.Context, *v1.VerifyVolumeRequest) (*v1.Volume, error)
+	// RepairVolume begins to overwrite the regions that differ with the version of one copy. Each host
+	// saves the version that it overwrites. If the writer's copy changes, the VM that writes it restarts.
+	RepairVolume(context.Context, *v1.RepairVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
@@ -241,6 +291,18 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(volumeServiceMethods.ByName("RecoverVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeServiceVerifyVolumeHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceVerifyVolumeProcedure,
+		svc.VerifyVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("VerifyVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
+	volumeServiceRepairVolumeHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceRepairVolumeProcedure,
+		svc.RepairVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("RepairVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
 	volumeServiceDeleteVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceDeleteVolumeProcedure,
 		svc.DeleteVolume,
@@ -259,6 +321,10 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServiceUpdateVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceRecoverVolumeProcedure:
 			volumeServiceRecoverVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceVerifyVolumeProcedure:
+			volumeServiceVerifyVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceRepairVolumeProcedure:
+			volumeServiceRepairVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceDeleteVolumeProcedure:
 			volumeServiceDeleteVolumeHandler.ServeHTTP(w, r)
 		default:
@@ -288,6 +354,14 @@ func (UnimplementedVolumeServiceHandler) UpdateVolume(context.Context, *v1.Updat
 
 func (UnimplementedVolumeServiceHandler) RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.RecoverVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) VerifyVolume(context.Context, *v1.VerifyVolumeRequest) (*v1.Volume, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.VerifyVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) RepairVolume(context.Context, *v1.RepairVolumeRequest) (*v1.Volume, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.RepairVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error) {

@@ -110,6 +110,17 @@ CopyState = Literal[
     "COPY_STATE_OUTDATED",
 ]
 
+# CopyObstacle is the reason why a copy does not become current.
+CopyObstacle = Literal[
+    "COPY_OBSTACLE_UNSPECIFIED",
+    "COPY_OBSTACLE_QUEUED",
+    "COPY_OBSTACLE_UNREACHABLE",
+    "COPY_OBSTACLE_TOO_SLOW",
+    "COPY_OBSTACLE_WRITER_UNREADABLE",
+    "COPY_OBSTACLE_SHRUNK",
+    "COPY_OBSTACLE_ROLLED_BACK",
+]
+
 # Protocol is the protocol of a port.
 Protocol = Literal[
     "PROTOCOL_UNSPECIFIED",
@@ -705,6 +716,8 @@ class Settings(TypedDict, total=False):
     copyAbsence: str
     # The limit for bringing one copy up to date, a multiple of 1 MiB.
     catchUpBytesPerSecond: Int64
+    # How often the copies of a volume are compared (default 168 h).
+    verifyInterval: str
     # How long a voter may be absent before a standby server takes its vote (default 10 min).
     serverAbsence: str
 
@@ -976,6 +989,8 @@ class Replication(TypedDict, total=False):
     recoverFrom: str
     # The cluster was restored, and has not found the newest copy yet.
     searching: bool
+    # The name of the host whose version RepairVolume is applying; empty: none.
+    repairFrom: str
 
 
 class VolumeCopy(TypedDict, total=False):
@@ -993,6 +1008,23 @@ class VolumeCopy(TypedDict, total=False):
     message: str
     # The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
     partial: bool
+    # Why a copy that is not current makes no progress.
+    obstacle: CopyObstacle
+    # The copy is being compared with the writer's, or repaired.
+    verifying: bool
+    # With verifying: how much of that is done, 0 to 100.
+    verifyPercent: int
+    # When the whole copy was last compared with the writer's, or first filled; unset: never.
+    verifyTime: str
+    # The regions in which the copy differs from the writer's although it lacks no write, in ascending
+    # order. There are at most 64, so a region may include equal bytes. See RepairVolume.
+    differences: list[VolumeRegion]
+
+
+class VolumeRegion(TypedDict, total=False):
+    """VolumeRegion is a range of a volume."""
+    offsetBytes: Int64
+    sizeBytes: Int64
 
 
 class DeleteLeftDiskRequest(TypedDict, total=False):
@@ -2997,6 +3029,24 @@ class RecoverVolumeRequest(TypedDict, total=False):
     validateOnly: bool
 
 
+class VerifyVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class RepairVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # The name of the host whose version is kept.
+    node: str
+    # Only check that a repair is needed and possible, and return the unchanged volume.
+    validateOnly: bool
+
+
 class DeleteVolumeRequest(TypedDict, total=False):
     requestId: str
     name: str
@@ -3452,6 +3502,16 @@ class Methods:
         """RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
         lacks. That takes effect when no VM can write to the old writer's copy any more."""
         return self.call("VolumeService", "RecoverVolume", request, True)
+
+    def verify_volume(self, **request: Unpack[VerifyVolumeRequest]) -> Volume:
+        """VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+        data. VolumeCopy shows the progress and the result."""
+        return self.call("VolumeService", "VerifyVolume", request, True)
+
+    def repair_volume(self, **request: Unpack[RepairVolumeRequest]) -> Volume:
+        """RepairVolume begins to overwrite the regions that differ with the version of one copy. Each host
+        saves the version that it overwrites. If the writer's copy changes, the VM that writes it restarts."""
+        return self.call("VolumeService", "RepairVolume", request, True)
 
     def delete_volume(self, **request: Unpack[DeleteVolumeRequest]) -> Volume:
         """DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it."""

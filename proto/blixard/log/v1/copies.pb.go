@@ -9,6 +9,7 @@ package logv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -670,8 +671,10 @@ type Mirror struct {
 	VerificationRequested bool `protobuf:"varint,18,opt,name=verification_requested,json=verificationRequested,proto3" json:"verification_requested,omitempty"`
 	// See CopyPeer.
 	FillsUnreadable bool `protobuf:"varint,19,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The wall time of verified_at, for people.
+	VerifyTime    *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=verify_time,json=verifyTime,proto3" json:"verify_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mirror) Reset() {
@@ -835,6 +838,13 @@ func (x *Mirror) GetFillsUnreadable() bool {
 		return x.FillsUnreadable
 	}
 	return false
+}
+
+func (x *Mirror) GetVerifyTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.VerifyTime
+	}
+	return nil
 }
 
 // CopyID identifies one file of a volume. A new file on the same host has another id.
@@ -1676,7 +1686,7 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\"\xb1\x03\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x03\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
@@ -1708,7 +1718,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
-	"resolution\"\xd3\x05\n" +
+	"resolution\"\x90\x06\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
 	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +
@@ -1732,7 +1742,9 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"verifiedAt\x128\n" +
 	"\vdifferences\x18\x11 \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x125\n" +
 	"\x16verification_requested\x18\x12 \x01(\bR\x15verificationRequested\x12)\n" +
-	"\x10fills_unreadable\x18\x13 \x01(\bR\x0ffillsUnreadable\"5\n" +
+	"\x10fills_unreadable\x18\x13 \x01(\bR\x0ffillsUnreadable\x12;\n" +
+	"\vverify_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"verifyTime\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xe4\x03\n" +
@@ -1855,27 +1867,28 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
-	(Resolution)(0),           // 0: blixard.log.v1.Resolution
-	(CopyCondition)(0),        // 1: blixard.log.v1.CopyCondition
-	(FileFault)(0),            // 2: blixard.log.v1.FileFault
-	(SetChangeKind)(0),        // 3: blixard.log.v1.SetChangeKind
-	(*Replication)(nil),       // 4: blixard.log.v1.Replication
-	(*Checkpoint)(nil),        // 5: blixard.log.v1.Checkpoint
-	(*ActivityLog)(nil),       // 6: blixard.log.v1.ActivityLog
-	(*Extent)(nil),            // 7: blixard.log.v1.Extent
-	(*Verification)(nil),      // 8: blixard.log.v1.Verification
-	(*Mirror)(nil),            // 9: blixard.log.v1.Mirror
-	(*CopyID)(nil),            // 10: blixard.log.v1.CopyID
-	(*CopyLabel)(nil),         // 11: blixard.log.v1.CopyLabel
-	(*FoundCopy)(nil),         // 12: blixard.log.v1.FoundCopy
-	(*SetChange)(nil),         // 13: blixard.log.v1.SetChange
-	(*CopyProgress)(nil),      // 14: blixard.log.v1.CopyProgress
-	(*ReplicationReport)(nil), // 15: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),  // 16: blixard.log.v1.ReplicationOrder
-	(*CopyPeer)(nil),          // 17: blixard.log.v1.CopyPeer
-	(*ArtifactSource)(nil),    // 18: blixard.log.v1.ArtifactSource
-	(*Incarnation)(nil),       // 19: blixard.log.v1.Incarnation
-	(*Artifact)(nil),          // 20: blixard.log.v1.Artifact
+	(Resolution)(0),               // 0: blixard.log.v1.Resolution
+	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
+	(FileFault)(0),                // 2: blixard.log.v1.FileFault
+	(SetChangeKind)(0),            // 3: blixard.log.v1.SetChangeKind
+	(*Replication)(nil),           // 4: blixard.log.v1.Replication
+	(*Checkpoint)(nil),            // 5: blixard.log.v1.Checkpoint
+	(*ActivityLog)(nil),           // 6: blixard.log.v1.ActivityLog
+	(*Extent)(nil),                // 7: blixard.log.v1.Extent
+	(*Verification)(nil),          // 8: blixard.log.v1.Verification
+	(*Mirror)(nil),                // 9: blixard.log.v1.Mirror
+	(*CopyID)(nil),                // 10: blixard.log.v1.CopyID
+	(*CopyLabel)(nil),             // 11: blixard.log.v1.CopyLabel
+	(*FoundCopy)(nil),             // 12: blixard.log.v1.FoundCopy
+	(*SetChange)(nil),             // 13: blixard.log.v1.SetChange
+	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
+	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),      // 16: blixard.log.v1.ReplicationOrder
+	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
+	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
+	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*Artifact)(nil),              // 21: blixard.log.v1.Artifact
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
@@ -1891,41 +1904,42 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	5,  // 10: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 11: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
 	7,  // 12: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
-	19, // 13: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	19, // 14: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	19, // 15: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	10, // 16: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
-	5,  // 17: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 18: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
-	6,  // 19: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
-	10, // 20: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
-	11, // 21: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
-	3,  // 22: blixard.log.v1.SetChange.kind:type_name -> blixard.log.v1.SetChangeKind
-	10, // 23: blixard.log.v1.SetChange.id:type_name -> blixard.log.v1.CopyID
-	5,  // 24: blixard.log.v1.SetChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 25: blixard.log.v1.SetChange.confirmed:type_name -> blixard.log.v1.Checkpoint
-	7,  // 26: blixard.log.v1.SetChange.differences:type_name -> blixard.log.v1.Extent
-	10, // 27: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
-	1,  // 28: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
-	11, // 29: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
-	13, // 30: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.SetChange
-	14, // 31: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	10, // 32: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
-	19, // 33: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	10, // 34: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
-	17, // 35: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
-	18, // 36: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
-	5,  // 37: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 38: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
-	5,  // 39: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 40: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
-	7,  // 41: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	20, // 42: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	43, // [43:43] is the sub-list for method output_type
-	43, // [43:43] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	20, // 13: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
+	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
+	10, // 17: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
+	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
+	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
+	10, // 21: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
+	11, // 22: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
+	3,  // 23: blixard.log.v1.SetChange.kind:type_name -> blixard.log.v1.SetChangeKind
+	10, // 24: blixard.log.v1.SetChange.id:type_name -> blixard.log.v1.CopyID
+	5,  // 25: blixard.log.v1.SetChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 26: blixard.log.v1.SetChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 27: blixard.log.v1.SetChange.differences:type_name -> blixard.log.v1.Extent
+	10, // 28: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
+	1,  // 29: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
+	11, // 30: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
+	13, // 31: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.SetChange
+	14, // 32: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
+	10, // 33: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
+	19, // 34: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	10, // 35: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
+	17, // 36: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
+	18, // 37: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	5,  // 38: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 39: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
+	5,  // 40: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 41: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
+	7,  // 42: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
+	21, // 43: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }

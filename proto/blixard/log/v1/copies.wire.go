@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4797) + uint(4797-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4891) + uint(4891-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -613,6 +613,9 @@ func (x *Mirror) sizeWire() (n int) {
 	if x.FillsUnreadable {
 		n += 2 + 1
 	}
+	if x.VerifyTime != nil {
+		n += 2 + protowire.SizeBytes(sizeTimestamp(x.VerifyTime))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -622,6 +625,14 @@ func (x *Mirror) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.VerifyTime != nil {
+		{
+			end := i
+			i = writeTimestamp(b, i, x.VerifyTime)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 162)
+	}
 	if x.FillsUnreadable {
 		i = putBool(b, i, x.FillsUnreadable)
 		i = putVarint(b, i, 152)
@@ -757,6 +768,9 @@ func (x *Mirror) readWire(r reader) {
 			x.VerificationRequested = r.varint() != 0
 		case 152:
 			x.FillsUnreadable = r.varint() != 0
+		case 162:
+			r.require(x.VerifyTime == nil)
+			x.VerifyTime = r.timestamp()
 		default:
 			r.require(false)
 		}
@@ -787,6 +801,7 @@ func (x *Mirror) shallow() *Mirror {
 		Differences:           cloneList(x.Differences),
 		VerificationRequested: x.VerificationRequested,
 		FillsUnreadable:       x.FillsUnreadable,
+		VerifyTime:            x.VerifyTime,
 		unknownFields:         cloneList(x.unknownFields),
 	}
 }
@@ -801,6 +816,7 @@ func (x *Mirror) clone() *Mirror {
 	for i, v := range x.Differences {
 		x.Differences[i] = v.clone()
 	}
+	x.VerifyTime = cloneTimestamp(x.VerifyTime)
 	return x
 }
 
@@ -834,6 +850,7 @@ func (x *Mirror) equal(y *Mirror) bool {
 		x.VerifiedAt == y.VerifiedAt &&
 		x.VerificationRequested == y.VerificationRequested &&
 		x.FillsUnreadable == y.FillsUnreadable &&
+		equalTimestamp(x.VerifyTime, y.VerifyTime) &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

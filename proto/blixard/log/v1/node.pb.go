@@ -310,6 +310,8 @@ type HostFacts struct {
 	PortSpace string `protobuf:"bytes,183,opt,name=port_space,json=portSpace,proto3" json:"port_space,omitempty"`
 	// Set while the host's disk is nearly full: it then takes no new VMs.
 	DiskShortage *DiskShortage `protobuf:"bytes,220,opt,name=disk_shortage,json=diskShortage,proto3" json:"disk_shortage,omitempty"`
+	// A write to the host's disk has not returned for some time. The host then takes no VMs.
+	DiskHangs bool `protobuf:"varint,221,opt,name=disk_hangs,json=diskHangs,proto3" json:"disk_hangs,omitempty"`
 	// Hypervisors that are installed, but have failed their test. The host tests them again.
 	UnusableHypervisors []*UnusableHypervisor `protobuf:"bytes,10,rep,name=unusable_hypervisors,json=unusableHypervisors,proto3" json:"unusable_hypervisors,omitempty"`
 	// The daemon was started without the role server, so the host can't be promoted.
@@ -479,6 +481,13 @@ func (x *HostFacts) GetDiskShortage() *DiskShortage {
 		return x.DiskShortage
 	}
 	return nil
+}
+
+func (x *HostFacts) GetDiskHangs() bool {
+	if x != nil {
+		return x.DiskHangs
+	}
+	return false
 }
 
 func (x *HostFacts) GetUnusableHypervisors() []*UnusableHypervisor {
@@ -1610,7 +1619,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xad\a\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xcd\a\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1636,7 +1645,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"allowPaths\x12\x1e\n" +
 	"\n" +
 	"port_space\x18\xb7\x01 \x01(\tR\tportSpace\x12B\n" +
-	"\rdisk_shortage\x18\xdc\x01 \x01(\v2\x1c.blixard.log.v1.DiskShortageR\fdiskShortage\x12U\n" +
+	"\rdisk_shortage\x18\xdc\x01 \x01(\v2\x1c.blixard.log.v1.DiskShortageR\fdiskShortage\x12\x1e\n" +
+	"\n" +
+	"disk_hangs\x18\xdd\x01 \x01(\bR\tdiskHangs\x12U\n" +
 	"\x14unusable_hypervisors\x18\n" +
 	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x12\x1c\n" +
 	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x1a9\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4678) + uint(4678-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4710) + uint(4710-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -155,6 +155,9 @@ func (x *HostFacts) sizeWire() (n int) {
 	if x.DiskShortage != nil {
 		n += 2 + protowire.SizeBytes(x.DiskShortage.sizeWire())
 	}
+	if x.DiskHangs {
+		n += 2 + 1
+	}
 	if x.HostOnly {
 		n += 2 + 1
 	}
@@ -170,6 +173,10 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 	if x.HostOnly {
 		i = putBool(b, i, x.HostOnly)
 		i = putVarint(b, i, 3520)
+	}
+	if x.DiskHangs {
+		i = putBool(b, i, x.DiskHangs)
+		i = putVarint(b, i, 1768)
 	}
 	if x.DiskShortage != nil {
 		{
@@ -335,6 +342,8 @@ func (x *HostFacts) readWire(r reader) {
 		case 1762:
 			r.require(x.DiskShortage == nil)
 			x.DiskShortage = readInto(new(DiskShortage), r.nested())
+		case 1768:
+			x.DiskHangs = r.varint() != 0
 		case 82:
 			x.UnusableHypervisors = append(x.UnusableHypervisors, readInto(new(UnusableHypervisor), r.nested()))
 		case 3520:
@@ -370,6 +379,7 @@ func (x *HostFacts) shallow() *HostFacts {
 		AllowPaths:          cloneList(x.AllowPaths),
 		PortSpace:           x.PortSpace,
 		DiskShortage:        x.DiskShortage,
+		DiskHangs:           x.DiskHangs,
 		HostOnly:            x.HostOnly,
 		unknownFields:       cloneList(x.unknownFields),
 	}
@@ -462,6 +472,7 @@ func (x *HostFacts) equal(y *HostFacts) bool {
 		x.SharesWhy == y.SharesWhy &&
 		x.PortSpace == y.PortSpace &&
 		x.DiskShortage.equal(y.DiskShortage) &&
+		x.DiskHangs == y.DiskHangs &&
 		x.HostOnly == y.HostOnly &&
 		equalList(x.unknownFields, y.unknownFields)
 }

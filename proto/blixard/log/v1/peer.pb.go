@@ -1336,8 +1336,11 @@ type Assignment struct {
 	// A later one may have taken these disks over without a report. The host then continues that one.
 	Continues *Incarnation `protobuf:"bytes,202,opt,name=continues,proto3" json:"continues,omitempty"`
 	// With remove: only if the VM has never run on the host; otherwise it continues.
-	UnlessRun     bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
-	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	UnlessRun  bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	// With remove: the guest is killed at once. The removal is acknowledged as soon as the guest can't execute any more,
+	// because a hung disk can keep its processes and files indefinitely.
+	Abandon       bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1601,6 +1604,13 @@ func (x *Assignment) GetPowerOrder() *PowerOrder {
 		return x.PowerOrder
 	}
 	return nil
+}
+
+func (x *Assignment) GetAbandon() bool {
+	if x != nil {
+		return x.Abandon
+	}
+	return false
 }
 
 // MigrationOrder is what a host has to do for a live migration.
@@ -2066,7 +2076,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xdf\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xfa\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2108,7 +2118,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
 	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrder\"\xe1\x01\n" +
+	"powerOrder\x12\x19\n" +
+	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6161) + uint(6161-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6188) + uint(6188-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -1910,6 +1910,9 @@ func (x *Assignment) sizeWire() (n int) {
 	if x.PowerOrder != nil {
 		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
 	}
+	if x.Abandon {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1919,6 +1922,10 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Abandon {
+		i = putBool(b, i, x.Abandon)
+		i = putVarint(b, i, 3448)
+	}
 	if x.PowerOrder != nil {
 		{
 			end := i
@@ -2202,6 +2209,8 @@ func (x *Assignment) readWire(r reader) {
 		case 3282:
 			r.require(x.PowerOrder == nil)
 			x.PowerOrder = readInto(new(PowerOrder), r.nested())
+		case 3448:
+			x.Abandon = r.varint() != 0
 		default:
 			r.require(false)
 		}
@@ -2246,6 +2255,7 @@ func (x *Assignment) shallow() *Assignment {
 		Continues:        x.Continues,
 		UnlessRun:        x.UnlessRun,
 		PowerOrder:       x.PowerOrder,
+		Abandon:          x.Abandon,
 		unknownFields:    cloneList(x.unknownFields),
 	}
 }
@@ -2372,6 +2382,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		x.Continues.equal(y.Continues) &&
 		x.UnlessRun == y.UnlessRun &&
 		x.PowerOrder.equal(y.PowerOrder) &&
+		x.Abandon == y.Abandon &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -5044,6 +5044,8 @@ type Placement struct {
 	UnlessRun bool `protobuf:"varint,241,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
 	// With leaving: the reason is a shutdown of the host.
 	Evacuated bool `protobuf:"varint,430,opt,name=evacuated,proto3" json:"evacuated,omitempty"`
+	// With leaving: the reason is a disk that hangs or is full. See Assignment.abandon.
+	Abandoned bool `protobuf:"varint,431,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
 	// After a live migration: the last report of the guest on the source.
 	ArrivingBoot  *BootReport `protobuf:"bytes,63,opt,name=arriving_boot,json=arrivingBoot,proto3" json:"arriving_boot,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5216,6 +5218,13 @@ func (x *Placement) GetUnlessRun() bool {
 func (x *Placement) GetEvacuated() bool {
 	if x != nil {
 		return x.Evacuated
+	}
+	return false
+}
+
+func (x *Placement) GetAbandoned() bool {
+	if x != nil {
+		return x.Abandoned
 	}
 	return false
 }
@@ -7253,7 +7262,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x93\x06\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb2\x06\n" +
 	"\tPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12=\n" +
@@ -7279,7 +7288,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\thas_disks\x18\xf0\x01 \x01(\bR\bhasDisks\x12\x1e\n" +
 	"\n" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
-	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12?\n" +
+	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12\x1d\n" +
+	"\tabandoned\x18\xaf\x03 \x01(\bR\tabandoned\x12?\n" +
 	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xdc\x06\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18006) + uint(18006-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18037) + uint(18037-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -5752,6 +5752,9 @@ func (x *Placement) sizeWire() (n int) {
 	if x.Evacuated {
 		n += 2 + 1
 	}
+	if x.Abandoned {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -5761,6 +5764,10 @@ func (x *Placement) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Abandoned {
+		i = putBool(b, i, x.Abandoned)
+		i = putVarint(b, i, 3448)
+	}
 	if x.Evacuated {
 		i = putBool(b, i, x.Evacuated)
 		i = putVarint(b, i, 3440)
@@ -5908,6 +5915,8 @@ func (x *Placement) readWire(r reader) {
 			x.UnlessRun = r.varint() != 0
 		case 3440:
 			x.Evacuated = r.varint() != 0
+		case 3448:
+			x.Abandoned = r.varint() != 0
 		case 506:
 			r.require(x.ArrivingBoot == nil)
 			x.ArrivingBoot = readInto(new(BootReport), r.nested())
@@ -5943,6 +5952,7 @@ func (x *Placement) shallow() *Placement {
 		HasDisks:      x.HasDisks,
 		UnlessRun:     x.UnlessRun,
 		Evacuated:     x.Evacuated,
+		Abandoned:     x.Abandoned,
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -6001,6 +6011,7 @@ func (x *Placement) equal(y *Placement) bool {
 		x.HasDisks == y.HasDisks &&
 		x.UnlessRun == y.UnlessRun &&
 		x.Evacuated == y.Evacuated &&
+		x.Abandoned == y.Abandoned &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

@@ -24,6 +24,8 @@ type Copy struct {
 	Session *Session
 	// Error is the last failure of a mirror's file, until a stream succeeds.
 	Error error
+	// Saved has the versions that the copy has lost, the oldest first.
+	Saved []SavedSector
 
 	file     file
 	receiver *replica.Receiver // nil: none runs
@@ -52,14 +54,27 @@ func (c *Copy) Replace(content Content) {
 	if c.Session != nil {
 		c.Session.Kill()
 	}
-	c.Label = logv1.Clone(c.Label)
-	c.Label.Closed, c.file.history = false, newHistory(content)
+	c.file.history = newHistory(content)
+	c.file.isUnreadable = [MaxSectors]bool{}
 	c.file.sectors = max(c.file.sectors, c.Sectors)
 	c.file.durableSectors = c.file.sectors
+	c.Label = replica.MarkChanged(c.Label, c.config())
+
 	for i := 0; c.Ledger.current != nil && i < MaxSectors; i++ {
 		c.Ledger.current.values[i] = append(c.Ledger.current.values[i], content[i])
 	}
 	c.Ledger.OnChange()
+}
+
+func (c *Copy) config() replica.Config {
+	sized := config
+	sized.Size = uint64(c.file.sectors * sectorBytes)
+	return sized
+}
+
+// Fault returns the result of replica.Fault for the copy and its order.
+func (c *Copy) Fault() (logv1.FileFault, error) {
+	return replica.Fault(c.Label, c.Order, uint64(c.file.sectors*sectorBytes))
 }
 
 // Update passes an order. An older one than Order is ignored.
@@ -77,9 +92,12 @@ func (c *Copy) Update(o *logv1.ReplicationOrder) {
 
 // Report returns the copy's part of the host's inventory.
 func (c *Copy) Report() *logv1.ReplicationReport {
-	r := &logv1.ReplicationReport{Label: c.Label, Key: c.Key}
+	r := &logv1.ReplicationReport{Label: replica.ForReport(c.Label), Key: c.Key}
 	if s := c.Session; s != nil {
-		r.Change, r.Progress = s.proposal, s.writer.Progress()
+		r.InSession = true
+		r.Change = s.proposal
+		r.Progress = s.writer.Progress()
+		r.Healed = s.writer.Healed()
 	}
 	return r
 }
@@ -108,7 +126,7 @@ func (c *Copy) accept(s *stream) bool {
 		return false
 	}
 	if c.receiver == nil {
-		c.receiver = replica.NewReceiver(&c.file, c.Label, config.Chunk)
+		c.receiver = replica.NewReceiver(config, &c.file, c.Label)
 	}
 	var err error
 	s.receiver = c.receiver

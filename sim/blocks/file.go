@@ -7,6 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/vmm/replica"
 )
 
 // MaxSectors is the size of the largest file.
@@ -67,6 +68,33 @@ type file struct {
 	owner *Copy
 	history
 	sectors, durableSectors int
+	isUnreadable            [MaxSectors]bool
+	isGuestWriting          bool
+}
+
+func (f *file) Size() (uint64, error) { return uint64(f.sectors * sectorBytes), nil }
+
+func (f *file) DropCache(offset, length uint64) { f.checkRange(offset, length) }
+
+func (f *file) LoadLabel() (*logv1.CopyLabel, error) { return f.owner.Label, nil }
+
+func (f *file) Save(offset, length uint64, data []byte) error {
+	first, end := f.checkRange(offset, length)
+	if f.fails("CopyFull") {
+		return ErrFull
+	}
+	for i := first; i < end; i++ {
+		f.owner.Saved = append(f.owner.Saved, SavedSector{i, valueAt(data, i-first)})
+	}
+	return nil
+}
+
+// valueAt returns the value of a sector in data, which are nil for zeros.
+func valueAt(data []byte, sector int) uint32 {
+	if data == nil {
+		return 0
+	}
+	return binary.LittleEndian.Uint32(data[sector*sectorBytes:])
 }
 
 func (f *file) checkRange(offset, length uint64) (first, end int) {
@@ -83,7 +111,7 @@ func (f *file) fails(name string) bool {
 
 func (f *file) Read(offset, length uint64) (data []byte, err error) {
 	first, end := f.checkRange(offset, length)
-	if f.fails("CopyFails") {
+	if f.fails("CopyFails") || slices.Contains(f.isUnreadable[first:end], true) {
 		return nil, ErrIO
 	}
 	content := f.newest()
@@ -100,11 +128,12 @@ func (f *file) Write(offset, length uint64, data []byte) (err error) {
 		end, err = first+f.owner.Host.Random().IntN(end-first+1), ErrFull
 	}
 	for i := first; i < end; i++ {
-		value := uint32(0)
-		if data != nil {
-			value = binary.LittleEndian.Uint32(data[(i-first)*sectorBytes:])
+		value := valueAt(data, i-first)
+		if onOverwrite := f.owner.Ledger.OnOverwrite; onOverwrite != nil && !f.isGuestWriting {
+			onOverwrite(f.owner, i, value)
 		}
 		f.values[i] = append(f.values[i], value)
+		f.isUnreadable[i] = false
 	}
 	f.owner.Ledger.OnChange()
 	return err
@@ -117,9 +146,12 @@ func (f *file) StoreLabel(label *logv1.CopyLabel) (err error) {
 			return err
 		}
 	}
+	isNews := replica.IsNews(f.owner.Label, label)
 	f.owner.Label = label
 	f.owner.Ledger.OnChange()
-	f.owner.Host.Changed()
+	if isNews {
+		f.owner.Host.Changed()
+	}
 	return err
 }
 

@@ -14,6 +14,10 @@ type Ledger struct {
 	OnChange func()
 	// OnLoss reports that a session has opened without acknowledged data, or has acknowledged lost data.
 	OnLoss func(text string)
+	// OnOverwrite precedes each write to a sector that is not the guest's own, on the writer's host. It may be nil.
+	OnOverwrite func(c *Copy, sector int, next uint32)
+	// ColdSectors is the number of sectors at the start of the volume that no guest writes, if the volume has more.
+	ColdSectors int
 
 	current   *view // of the newest session that has opened; nil: any content is permitted
 	abandoned *logv1.Incarnation
@@ -37,8 +41,12 @@ func (l *Ledger) Lacks(c *Copy) string { return l.current.rejects(&c.file.histor
 
 func (v *view) rejects(h *history) string {
 	for i := 0; v != nil && i < MaxSectors; i++ {
+		// Reads have no checksums. A guest that began with a rotten sector has no good value of it.
+		if IsRotten(v.values[i][0]) {
+			continue
+		}
 		for _, value := range h.values[i] {
-			if !slices.Contains(v.values[i], value) {
+			if !slices.Contains(v.values[i], value) && !IsRotten(value) {
 				return fmt.Sprintf("sector %d has the values %v, but epoch %d.%d permits only %v",
 					i, h.values[i], v.epoch.Generation, v.epoch.Index, v.values[i])
 			}

@@ -33,6 +33,8 @@ type model struct {
 	sessionKey     []byte
 	writer         *host
 	sectors        int
+	confirmed      *logv1.Checkpoint
+	damage         []func(*host) // the kinds that this run has
 }
 
 type call struct {
@@ -48,6 +50,13 @@ type host struct {
 
 	id               *logv1.CopyID // from here on: the cluster's record
 	inSync, retiring bool
+	leftAt           *logv1.Checkpoint
+	verification     *logv1.Verification
+	differences      []*logv1.Extent
+
+	image *Image
+	// isDamaged is set if the disk has shrunk or gone back in time.
+	isDamaged bool
 }
 
 func (m *model) BootTime() int64    { return m.now }
@@ -84,13 +93,35 @@ func (h *host) Changed() {
 }
 
 func (m *model) apply(c *logv1.SetChange, from *logv1.CopyID) {
-	switch target := m.hosts[c.Id.GetNodeId()]; {
-	case c.Version != m.version || from != m.writer.id:
+	if c.Version != m.version || from != m.writer.id {
 		return
+	}
+	target := m.hosts[c.Id.GetNodeId()]
+	isValid := bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Id, target.id)
+	switch {
 	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN:
 		m.epoch, m.sessionKey = m.version+1, c.SessionKey
-	case bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Id, target.id):
+	case !isValid:
+		m.commit()
+		return
+	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_NEWER:
+		m.fail(fmt.Sprintf("copy %d passes for newer than the writer, which has not gone back in time", target.node))
+	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED:
+		if c.Verification == target.verification.GetId() {
+			target.verification, target.differences = nil, c.Differences
+		}
+	default:
 		target.inSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+		target.leftAt, target.verification = nil, nil
+	}
+
+	if replica.CompareCheckpoints(c.Confirmed, m.confirmed) > 0 {
+		m.confirmed = c.Confirmed
+	}
+	for _, h := range m.hosts {
+		if !h.inSync && h.leftAt == nil {
+			h.leftAt = c.Checkpoint
+		}
 	}
 	m.commit()
 }
@@ -108,9 +139,14 @@ func (h *host) order() *logv1.ReplicationOrder {
 		Generation: 1, Version: h.version, Epoch: &logv1.Incarnation{Generation: 1, Index: h.epoch}, SessionKey: h.sessionKey,
 		Id: h.id, Writer: h == h.writer, CatchUpBytesPerSecond: 400,
 	}
+	if h.inSync {
+		o.Confirmed = h.confirmed
+	}
 	for _, p := range h.hosts {
 		if o.Writer && p != h {
-			o.Peers = append(o.Peers, &logv1.CopyPeer{Id: p.id, Key: p.copy.Key, InSync: p.inSync, Retiring: p.retiring})
+			o.Peers = append(o.Peers, &logv1.CopyPeer{
+				Id: p.id, Key: p.copy.Key, InSync: p.inSync, Retiring: p.retiring, LeftAt: p.leftAt, Verification: p.verification,
+			})
 		}
 	}
 	return o
@@ -133,11 +169,12 @@ func (h *host) sendOrder() {
 func (h *host) replaceCopy() {
 	h.id, h.inSync, h.retiring = &logv1.CopyID{NodeId: h.node, Copy: h.version}, false, false
 	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.order()), h.sectors, Content{})
+	h.leftAt, h.verification, h.image, h.isDamaged = nil, nil, nil, false
 }
 
 func (m *model) promote(h *host) {
-	if h.inSync {
-		m.writer, m.sessionKey, h.retiring = h, nil, false
+	if h.inSync && !h.isDamaged {
+		m.writer, m.sessionKey, h.retiring, h.verification = h, nil, false, nil
 		m.commit()
 	}
 }
@@ -147,7 +184,7 @@ func (m *model) disturb() {
 		return
 	}
 	h := chance.Pick(m.rand, m.hosts...)
-	switch s := m.writer.copy.Session; m.rand.IntN(12) {
+	switch s := m.writer.copy.Session; m.rand.IntN(16) {
 	case 0, 1:
 		h.copy.PowerOff()
 	case 2:
@@ -173,8 +210,42 @@ func (m *model) disturb() {
 	case 11:
 		m.sectors = min(m.sectors+1, MaxSectors)
 		m.commit()
+	case 12:
+		h.verify()
+	default:
+		if len(m.damage) > 0 {
+			chance.Pick(m.rand, m.damage...)(h)
+		}
 	}
 	m.RunLater(chance.Exponential(m.rand, time.Duration(m.rates["Pause"]), time.Minute), m.disturb)
+}
+
+func (h *host) verify() {
+	if h.inSync && h != h.writer {
+		h.verification = &logv1.Verification{Id: h.version}
+		h.commit()
+	}
+}
+
+func (h *host) breakSector() { h.copy.MakeUnreadable(h.rand.IntN(h.copy.FileSectors())) }
+
+// shrink and goBack hit only mirrors, because the model has no rule for a lost writer. It promotes no damaged copy either.
+func (h *host) shrink() {
+	known := min(h.copy.FileSectors(), int(h.copy.Label.SizeBytes/sectorBytes))
+	if h != h.writer && h.copy.Session == nil && known > 0 {
+		h.isDamaged = true
+		h.copy.Shrink(h.rand.IntN(known))
+	}
+}
+
+func (h *host) goBack() {
+	if h.image == nil || h.rand.IntN(3) == 0 {
+		h.image = new(h.copy.TakeImage())
+	} else if h != h.writer {
+		h.isDamaged = true
+		h.copy.PutBack(*h.image)
+		h.image = nil
+	}
 }
 
 // repeat sends the orders and the proposals again.
@@ -195,6 +266,9 @@ func (m *model) fail(text string) {
 // check checks the copies in the set, and each copy that a restore could choose.
 func (m *model) check() {
 	for _, h := range m.hosts {
+		if h.isDamaged {
+			continue // checkEqual judges whether the writer has noticed
+		}
 		if text := m.ledger.Lacks(h.copy); text != "" && h.inSync {
 			m.fail(fmt.Sprintf("copy %d is in the set: %s", h.node, text))
 		} else if h.inSync && h.copy.Label.Partial {
@@ -209,7 +283,7 @@ func (m *model) check() {
 func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
 	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.Members, func(id *logv1.CopyID) bool {
 		h := m.hosts[id.NodeId]
-		return !replica.SameCopy(h.id, id) || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
+		return !replica.SameCopy(h.id, id) || h.isDamaged || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
 	})
 }
 
@@ -236,6 +310,7 @@ func runModel(seed uint64) *model {
 	}
 	m.rates["Late"] *= 5
 	m.rates["Pause"] = float64(chance.Pick(m.rand, 200*time.Millisecond, time.Second, 4*time.Second))
+	m.damage = chance.Pick(m.rand, nil, []func(*host){(*host).breakSector}, []func(*host){(*host).shrink, (*host).goBack, (*host).goBack})
 	m.repeat()
 	m.disturb()
 	m.runFor(time.Minute)
@@ -244,15 +319,36 @@ func runModel(seed uint64) *model {
 	for _, h := range m.hosts {
 		h.retiring = false
 	}
+	m.writer.copy.file.isUnreadable = [MaxSectors]bool{} // no other copy may have these sectors
 	m.commit()
-	m.runFor(30 * time.Second)
+	m.runFor(45 * time.Second)
 	s := m.writer.copy.Session
 	if s == nil || slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.inSync }) {
 		m.fail("the copies have not returned to the set")
 	} else if s.WaitingSince != 0 && m.now-s.WaitingSince > int64(time.Second) || !s.IsOpen {
 		m.fail("the guest's requests are not answered")
+	} else {
+		m.checkEqual()
 	}
 	return m
+}
+
+// checkEqual lets a scrub compare the copies while the guest writes. No difference may be left, and no unreadable sector.
+func (m *model) checkEqual() {
+	for _, h := range m.hosts {
+		h.verify()
+	}
+	m.runFor(10 * time.Second)
+
+	for _, h := range m.hosts {
+		isUnreadable := slices.Contains(h.copy.file.isUnreadable[:], true)
+		if h.verification != nil || len(h.differences) > 0 || isUnreadable {
+			m.fail(fmt.Sprintf("copy %d has the verification %v, the differences %v, and unreadable sectors: %t", h.node, h.verification, h.differences, isUnreadable))
+		}
+		if text := m.ledger.Lacks(h.copy); text != "" {
+			m.fail(fmt.Sprintf("copy %d at the end: %s", h.node, text))
+		}
+	}
 }
 
 func TestSetKeepsAcknowledgedWrites(t *testing.T) {

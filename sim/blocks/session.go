@@ -3,6 +3,7 @@ package blocks
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -11,9 +12,20 @@ import (
 	"github.com/blixard/blixard/vmm/replica"
 )
 
+// RegionSectors is the size of a region of the activity log.
+const RegionSectors = 4
+
 // config has limits that files of a few sectors reach.
 var config = replica.Config{
-	Chunk: 2 * sectorBytes, Run: 2, Window: 2, Backlog: 400, FlushEvery: 300, Timeout: replica.DefaultConfig(0).Timeout,
+	Block:         sectorBytes,
+	Chunk:         2 * sectorBytes,
+	Region:        RegionSectors * sectorBytes,
+	Run:           2,
+	Window:        2,
+	Backlog:       400,
+	MinUnsynced:   600,
+	MaxUnsynced:   2400,
+	MaxReconciled: 2 * RegionSectors * sectorBytes,
 }
 
 // ErrKilled is the end of a session whose process was killed.
@@ -47,6 +59,10 @@ type Session struct {
 	syncedAt int64      // when the last sync ends
 	nextDial int64
 	ticking  bool
+
+	conditions []logv1.CopyCondition // as last reported
+	healed     int                   // also
+	reads      []pendingRead         // all that have needed another copy; the index is the id
 }
 
 // StartSession ends the receiver, and starts a writer with Order. No session may run. onEnd is called once, and not from
@@ -55,10 +71,12 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 	if c.Session != nil {
 		panic("blocks: a second session on one file")
 	}
-	c.file.sectors = max(c.file.sectors, c.Sectors)
+	if fault, _ := c.Fault(); fault != logv1.FileFault_FILE_FAULT_SHRUNK {
+		c.file.sectors = max(c.file.sectors, c.Sectors)
+	}
 	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * sectorBytes), onEnd: onEnd}
-	sized := config
-	sized.Size = s.size
+	sized := c.config()
+	sized.HasGuest = guest != nil
 	c.Session, c.receiver = s, nil
 	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
 	s.call(func() { s.writer.Update(c.Order) })
@@ -109,10 +127,23 @@ func (s *Session) call(f func()) {
 			}
 		}
 	}
-	isBusy := len(peers)+len(s.writer.Progress()) > 0 || slices.ContainsFunc(s.streams, func(t *stream) bool { return t.unanswered > 0 })
-	if isBusy && !s.ticking {
+	s.reportChanges()
+	if s.writer.IsBusy() && !s.ticking {
 		s.ticking = true
 		host.RunLater(int64(200*time.Millisecond), func() { s.call(func() { s.ticking = false }) })
+	}
+}
+
+// reportChanges tells the host about new conditions of mirrors, and about healed copies.
+func (s *Session) reportChanges() {
+	var conditions []logv1.CopyCondition
+	for _, p := range s.writer.Progress() {
+		conditions = append(conditions, p.Condition)
+	}
+	if !slices.Equal(conditions, s.conditions) || len(s.writer.Healed()) != s.healed {
+		s.conditions = conditions
+		s.healed = len(s.writer.Healed())
+		s.copy.Host.Changed()
 	}
 }
 
@@ -130,18 +161,22 @@ func (s *Session) work() {
 	}
 	r := s.copy.Host.Random()
 	for n := r.IntN(5); n > 0 && s.Guest.MayWrite(); n-- {
-		s.call(chance.Pick(r, s.write, s.write, s.flush))
+		s.call(chance.Pick(r, s.write, s.write, s.write, s.write, s.flush, s.flush, s.read))
 	}
 	s.copy.Host.RunLater(chance.Uniform(r, time.Millisecond, chance.Pick(r, 30*time.Millisecond, 30*time.Millisecond, 3*time.Second)), s.work)
 }
 
 func (s *Session) write() {
-	if !s.writer.CanWrite() {
-		return
-	}
 	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/sectorBytes)
 	first := r.IntN(sectors)
+	if sectors > ledger.ColdSectors {
+		first = ledger.ColdSectors + r.IntN(sectors-ledger.ColdSectors)
+	}
 	end, isZero := min(first+1+r.IntN(3), sectors), r.IntN(8) == 0
+	if !s.writer.CanWrite(uint64((end - first) * sectorBytes)) {
+		return
+	}
+
 	var data []byte
 	for i := first; i < end; i++ {
 		value := uint32(0)
@@ -151,11 +186,51 @@ func (s *Session) write() {
 		}
 		s.view.values[i] = append(s.view.values[i], value)
 	}
+	s.copy.file.isGuestWriting = true
 	err := s.writer.Write(uint64(first*sectorBytes), uint64((end-first)*sectorBytes), data)
+	s.copy.file.isGuestWriting = false
 	if now := s.view.end(); err == nil {
 		copy(s.written[first:end], now[first:end])
-	} else if s.writer.HasOtherCopy() {
+	} else if s.isRunning() && s.writer.HasOtherCopy() {
 		s.writer.Fail(err)
+	}
+}
+
+// pendingRead is a read of one sector that has failed on the writer's disk.
+type pendingRead struct {
+	sector int
+	value  uint32 // that the disk has lost
+}
+
+// read reads a sector. Only an unreadable one has an effect.
+func (s *Session) read() {
+	sector := s.copy.Host.Random().IntN(int(s.size / sectorBytes))
+	if s.copy.IsUnreadable(sector) {
+		s.reads = append(s.reads, pendingRead{sector, s.copy.Content()[sector]})
+		s.writer.Fetch(uint64(len(s.reads)-1), uint64(sector*sectorBytes), sectorBytes)
+	}
+}
+
+// Fetched implements replica.Effects.
+func (s *Session) Fetched(id uint64, data []byte) {
+	if !s.isRunning() {
+		panic("blocks: a fetch is answered after the end of its session")
+	}
+	if data == nil {
+		s.copy.Host.RunLater(1, s.failIfMovable)
+		return
+	}
+
+	read, got := s.reads[id], valueAt(data, 0)
+	if got != read.value && !IsRotten(got) && !IsRotten(read.value) {
+		s.copy.Ledger.OnLoss(fmt.Sprintf("a guest reads %d from another copy of sector %d, which has %d", got, read.sector, read.value))
+	}
+}
+
+// failIfMovable ends the session after a failed request of the guest, if the VM can continue on another copy.
+func (s *Session) failIfMovable() {
+	if s.writer.HasOtherCopy() {
+		s.writer.Fail(ErrIO)
 	}
 }
 
@@ -173,7 +248,7 @@ func (s *Session) flush() {
 func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
 	t := s.streamTo(id)
 	t.messages = append(t.messages, m)
-	if t.unanswered++; !t.sending {
+	if !t.sending {
 		t.scheduleSend(t.delay())
 	}
 }

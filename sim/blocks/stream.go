@@ -21,10 +21,9 @@ type stream struct {
 	messages []replica.Message
 	acks     []replica.Ack
 
-	connected          bool // the writer has the answer to the handshake
-	broken             bool // the mirror processes nothing more
-	sending, answering bool // a delivery is scheduled
-	unanswered         int
+	connected          bool  // the writer has the answer to the handshake
+	broken             bool  // the mirror processes nothing more
+	sending, answering bool  // a delivery is scheduled
 	deadline           int64 // of the handshake, or of the bytes that remain after a hang-up
 }
 
@@ -107,12 +106,14 @@ func (s *stream) handle(m replica.Message) bool {
 // invalidMessages must end a stream without an effect.
 var invalidMessages = []replica.Message{
 	{},
-	{Kind: replica.Close + 1},
+	{Kind: replica.FlushWhole + 1},
 	{Kind: replica.Write, Offset: 1 << 63, Length: 1 << 63},
 	{Kind: replica.Write, Offset: sectorBytes, Length: 1<<64 - sectorBytes},
 	{Kind: replica.Write, Length: (MaxSectors + 1) * sectorBytes},
 	{Kind: replica.Write, Length: sectorBytes, Data: []byte{1}},
 	{Kind: replica.Check, Length: sectorBytes, Data: []byte{1}},
+	{Kind: replica.Replace, Length: sectorBytes, Data: []byte{1}},
+	{Kind: replica.FlushWhole, Data: []byte{0xff}},
 }
 
 // deliverAcks passes the answer to the handshake, or the waiting answers, to the writer.
@@ -132,7 +133,6 @@ func (s *stream) deliverAcks() {
 		})
 	}
 	for ; len(s.acks) > 0 && s.isOpen(); s.acks = s.acks[1:] {
-		s.unanswered--
 		session.writer.Acked(id, s.acks[0])
 	}
 	if s.broken && s.isOpen() {

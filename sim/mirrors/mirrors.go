@@ -267,6 +267,10 @@ func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 				r.Error = err.Error()
 			}
 		}
+		if fault, err := f.volume.Blocks.Fault(); err != nil {
+			r.Fault = fault
+			r.Error = err.Error()
+		}
 	}
 }
 

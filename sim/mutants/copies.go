@@ -46,7 +46,7 @@ var copyBugs = []Mutant{
 		Name: "FailedMirrorIsNotRetried", What: "a mirror that has failed at the end of a session keeps its error", Caught: []string{atRest},
 		Story: failAtClose, Config: twoHosts,
 	},
-	{Name: "UnclosedLabelTrusted", What: "copies count as equal after a crash", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "MirrorsLogIgnored", What: "only the regions in the writer's log are reconciled after a crash", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OldStreamKept", What: "a copy accepts the rest of a stream that a new one has replaced", Caught: losesWrites, Harder: brokenStreams},

@@ -66,8 +66,9 @@ var guardedSyncs = []guardedSync{
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestFlushedWriteSurvivesPowerCut/mirror"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestClosedCopySurvivesPowerCut/mirror"},
-	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestOpenLabelSurvivesPowerCut/writer"},
-	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestOpenLabelSurvivesPowerCut/mirror"},
+	{dir: blockserver, function: "copyFile.Save", code: "syncFile(f.saved)", test: "TestSavedRegionSurvivesPowerCut"},
+	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/writer"},
+	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", test: "TestActivityLogSurvivesPowerCut/mirror"},
 	{
 		dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)",
 		testDir: "cmd/blixard/e2e", test: "TestCopiesKeepCommitsThroughFaults", faults: "cut-both",

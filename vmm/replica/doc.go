@@ -1,20 +1,43 @@
-// Package replica decides when a write to a volume with copies is durable. A block server runs a [Writer] for the
-// guest, and a [Receiver] for each mirror. The simulator runs the same code.
+// Package replica decides when a write to a volume with copies is durable, and which version of a block is believed.
+// A block server runs a [Writer] for the guest, and a [Receiver] for each mirror. The simulator runs the same code.
 //
-// The cluster's record names the set: the copies that have each write which a guest was told is durable.
+// # The set
+//
+// The cluster's record names the set: the in-sync copies, which have each write that a guest was told is durable.
 //
 //  1. Open: a session asks the cluster for an epoch. The guest may not even read until each other copy in the set
 //     is equal and synced, or dropped. Otherwise it could replay a journal that only one copy has.
-//  2. Write: the data go to the local file, and into one ordered stream for each copy. The answer does not wait.
+//  2. Write: the data go to the local file, and into one ordered stream for each copy. The answer does not wait,
+//     unless a mirror has more unsynced data than it syncs in about a second (flow.go).
 //  3. Flush: the answer waits for the local file and for each counted copy. Counted are the set, and each copy
 //     whose Add may commit.
-//  4. Drop: the writer proposes to drop a copy that does not respond. Flushes wait until it sees the commit.
+//  4. Drop: the writer proposes to drop a copy that leaves a flush unanswered for [Timeout]. Flushes wait until it
+//     sees the commit.
 //  5. Add: a copy catches up, is counted, and is flushed. The label then lists it, and the writer proposes it.
 //  6. Fence: a copy rejects a lower epoch, and a new stream ends the old one. So a replaced writer gets no flush
 //     answered, even if its lease has failed.
-//  7. Close: the labels record that the copies are equal, and the next session compares nothing. After a crash,
-//     the next session drops the others, opens, and compares the whole disk in the background. A whole copy
-//     gets its first write only after that comparison.
+//
+// # Disks that misbehave
+//
+// No copy is believed only because it is the writer's. Each copy has a label with its size, and with three points in
+// the history of the writes (checkpoint.go):
+//
+//	log.since ≤ confirmed ≤ checkpoint
+//
+//	checkpoint   this copy has durably all writes up to here
+//	confirmed    all in-sync copies have had this checkpoint
+//	log.since    the activity log has each region in which this copy has changed after this checkpoint
+//
+// A file that is smaller than its label says has shrunk. A copy whose checkpoint is before the confirmed one of
+// another copy, or of the cluster, has gone back in time. Neither may write: see [Fault].
+//
+// If each of two copies has the checkpoint at which the other's log begins, then writes have made them differ only
+// in the logged regions. Only those are reconciled, so a block that has rotted elsewhere stays on its disk. Otherwise
+// the whole volume is compared, and the mirror saves what it loses (connect.go). The log is the write-intent bitmap of
+// Linux's md and the activity log of DRBD (Reisner and Ellenberg, "DRBD v8", 2005).
+//
+// A scrub finds the remaining differences. Two copies can't vote, so it overwrites nothing until a user has chosen a
+// version (scrub.go). A block that can't be read needs no choice, and comes from another copy (fetch.go).
 //
 // The package has no clock, goroutines or I/O of its own. The types are not safe for concurrent use.
 package replica

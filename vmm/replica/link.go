@@ -11,49 +11,104 @@ import (
 type link struct {
 	peer *logv1.CopyPeer
 
-	counted  bool   // flushes wait for the copy
-	dropping bool   // the copy is counted, and must leave the set
-	joinAt   uint64 // the Add waits until whole has reached this number
-	whole    uint64 // the copy has durably all writes up to this number
+	counted      bool // flushes wait for the copy
+	countedSince int64
+	dropping     bool   // the copy is counted, and must leave the set
+	joinAt       uint64 // the Add waits until whole has reached this number
+	mayJoinAt    int64  // the copy is not counted before this time
+	strikes      int    // recent drops for a missed deadline
+	failures     int    // streams that have ended since the copy last answered a flush
 
+	whole      uint64            // the copy has durably all writes up to this number
+	checkpoint *logv1.Checkpoint // the copy has stored this one, in this session
+	mark       uint64            // the copy has stored this one
+	newer      *logv1.Checkpoint // the copy has confirmed this one, and the writer lacks it; usually nil
+
+	adopted bool     // the bitmaps describe the copy, if its label has this session and mark
 	dirty   chunkSet // chunks to send
 	unknown chunkSet // chunks to compare
-	tracked bool     // dirty has all writes of the session, and the copy has not been connected yet
-	adopted bool     // the bitmaps describe the copy, if its label has this session
+	blocked chunkSet // chunks that the copy lacks, and that the writer has failed to read
+	// isInDoubt is set if the logs don't tell in which chunks the copy may rightly differ.
+	isInDoubt bool
 
 	stream
-	failures     int   // streams that have ended since the copy last answered a flush
-	waitingSince int64 // the last progress, or the start of the wait for an answer
+	silentSince int64 // the last answer, or the start of the wait for one
+	progress
+	scrub *scrub // nil: none
 }
 
 // stream is the state of one connection to a mirror.
 type stream struct {
-	up             bool
-	wasWhole       bool // the copy was outside the set and not partial when the stream began
-	unanswered     []sent
-	unflushed      []sent // answered, but maybe only in the copy's cache
-	backlog        uint64 // bytes of data in unanswered
-	sinceFlush     uint64 // bytes sent since the last flush
-	window, checks int    // unanswered messages of the catch-up, and the Checks among them
-	flushing       bool   // a flush after all missing data is unanswered
-	flushedAt      uint64 // the number of the last such flush
+	up         bool
+	wasWhole   bool // the copy was outside the set and not partial when the stream began
+	unanswered []sent
+	// unmarked has the changes and comparisons that were answered after the last flush with a mark. A power cut may
+	// undo them, and so may a disk that goes back in time without showing it.
+	unmarked []sent
+
+	catchingUp int // unanswered messages of the catch-up
+	checks     int // the Checks among them
+	flushes    int // unanswered flushes
+
+	flushedAt       uint64 // the number of the last flush that was sent after all missing data
+	wasFlushedWhole bool   // such a flush has been answered
+	hasLabel        bool   // the writer's label has been sent, at the number labelAt
+	labelAt         uint64
+
+	flow
 }
+
+// origin is why a message was sent.
+type origin uint8
+
+const (
+	fromProtocol origin = iota
+	fromGuest
+	fromCatchUp
+	fromScrub
+)
 
 // sent is a message without its data.
 type sent struct {
+	origin         origin
 	kind           Kind
 	offset, length uint64
 	bytes          uint64
-	isCatchUp      bool
-	number         uint64 // for a flush after all missing data: it covers the writes up to this number
+	at             int64
+
+	fetch *fetch // for a Fetch
+	scrub *scrub // with fromScrub
+
+	// These fields are for flushes.
+	number     uint64            // the flush follows all missing data, and covers the writes up to this number; 0: it doesn't
+	mark       uint64            // 0: none
+	checkpoint *logv1.Checkpoint // with a mark
+	covers     load
 }
 
-// lacksNothing reports whether the copy is equal to the writer's once it has processed its stream.
-func (l *link) lacksNothing() bool { return l.dirty.count+l.unknown.count == 0 && l.checks == 0 }
+func (l *link) isInSync() bool { return l.peer.InSync && !l.dropping }
 
-// isSpared reports whether the copy gets no writes yet, because the writer has not read all of its own file.
-// After a bad sector there, the copy is the only one that a recovery can use.
-func (l *link) isSpared() bool { return l.wasWhole && l.unknown.count > 0 }
+func (l *link) awaitsAnswer() bool { return len(l.unanswered) > 0 }
+
+// lacksNothing reports whether the copy is equal to the writer's once it has processed its stream.
+func (l *link) lacksNothing() bool {
+	return l.dirty.isEmpty() && l.unknown.isEmpty() && l.blocked.isEmpty() && l.checks == 0
+}
+
+// lacks is the opposite of lacksNothing, for one range.
+func (l *link) lacks(offset, length uint64) bool {
+	if l.dirty.overlaps(offset, length) || l.unknown.overlaps(offset, length) || l.blocked.overlaps(offset, length) {
+		return true
+	}
+	return slices.ContainsFunc(l.unanswered, func(s sent) bool {
+		return s.kind == Check && overlaps(s.offset, s.length, offset, length)
+	})
+}
+
+func (l *link) isBusy() bool {
+	isAtRest := l.up && l.isInSync() && l.lacksNothing()
+	return !isAtRest || l.awaitsAnswer() || l.strikes > 0 || l.scrub != nil
+}
 
 func (w *Writer) linkTo(id *logv1.CopyID) *link {
 	if i := slices.IndexFunc(w.links, func(l *link) bool { return SameCopy(l.peer.Id, id) }); i >= 0 {
@@ -62,47 +117,33 @@ func (w *Writer) linkTo(id *logv1.CopyID) *link {
 	return nil
 }
 
-func (w *Writer) addLink(peer *logv1.CopyPeer) *link {
-	chunks := (w.config.Size + w.config.Chunk - 1) / w.config.Chunk
-	l := &link{peer: peer, counted: peer.InSync, dirty: newChunkSet(chunks), unknown: newChunkSet(chunks), waitingSince: w.now}
-	l.unknown.add(0, w.config.Size, w.config.Chunk)
+func (w *Writer) addLink(peer *logv1.CopyPeer) {
+	l := &link{
+		counted:      peer.InSync,
+		countedSince: w.now,
+		silentSince:  w.now,
+		dirty:        newChunkSet(w.config),
+		unknown:      newChunkSet(w.config),
+		blocked:      newChunkSet(w.config),
+	}
+	l.unknown.add(0, w.config.Size)
+	l.resetProgress(w.now)
+	w.setPeer(l, peer)
 	w.links = append(w.links, l)
-	return l
 }
 
-// Unconnected returns the mirrors that the caller should connect to.
-func (w *Writer) Unconnected() (peers []*logv1.CopyPeer) {
-	for _, l := range w.links {
-		if !l.up && !l.peer.Retiring && w.phase >= comparing && w.phase <= closing {
-			peers = append(peers, l.peer)
-		}
+// setPeer follows the order for one mirror.
+func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
+	l.peer = peer
+	if peer.Retiring {
+		l.drop()
 	}
-	return peers
-}
 
-// Connected begins a stream to a mirror, with the result of Receiver.Accept. The result is false if the writer
-// does not need the connection.
-func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
-	l := w.linkTo(id)
-	if l == nil || !slices.Contains(w.Unconnected(), l.peer) {
-		return false
+	if peer.Verification == nil || !peer.InSync {
+		l.scrub = nil
+	} else if l.scrub == nil || l.scrub.order.Id != peer.Verification.Id {
+		l.scrub = newScrub(w.config, peer.Verification)
 	}
-	switch {
-	case l.adopted && CompareEpochs(has.GetSession(), w.label.Session) == 0:
-	case l.tracked && w.closedSession != nil && has.GetClosed() && CompareEpochs(has.Session, w.closedSession) == 0:
-		l.unknown.clear()
-	default:
-		l.unknown.add(0, w.config.Size, w.config.Chunk)
-		l.dropping = l.counted
-	}
-	l.up, l.tracked, l.adopted, l.wasWhole = true, false, true, !l.counted && !has.GetPartial()
-	if l.counted {
-		w.send(l, Message{Kind: Adopt}, sent{})
-	} else {
-		w.send(l, Message{Kind: AdoptPartial}, sent{})
-	}
-	w.step()
-	return true
 }
 
 // Disconnected ends the stream to a mirror. The caller must pass no more of its answers.
@@ -113,46 +154,58 @@ func (w *Writer) Disconnected(id *logv1.CopyID) {
 	}
 }
 
-// maxFailures drops a copy that accepts streams and writes, and fails at each flush.
-const maxFailures = 3
-
-// hangUp ends a stream. All that the copy has not flushed returns to the bitmaps, because a power cut may undo it.
+// hangUp ends a stream. All that the copy may lose returns to the bitmaps.
 func (w *Writer) hangUp(l *link) {
 	if !l.up {
 		return
 	}
-	for _, s := range slices.Concat(l.unflushed, l.unanswered) {
-		if s.kind == Check {
-			l.unknown.add(s.offset, s.length, w.config.Chunk)
-		} else if s.kind == Write {
-			l.dirty.add(s.offset, s.length, w.config.Chunk)
-		}
-	}
-	if len(l.unanswered) == 0 {
-		l.waitingSince = w.now
+	unanswered := l.unanswered
+	uncertain := slices.Concat(l.unmarked, unanswered)
+	if len(unanswered) == 0 {
+		l.silentSince = w.now
 	}
 	l.stream = stream{}
-	if l.failures++; l.failures >= maxFailures {
-		l.dropping = l.counted
-	}
 	w.effects.HangUp(l.peer.Id)
+
+	l.failures++
+	if l.failures >= maxFailures {
+		l.dropAsUnreliable()
+	}
+
+	for _, s := range uncertain {
+		switch s.kind {
+		case Check:
+			l.unknown.add(s.offset, s.length)
+		case Write, Replace:
+			l.dirty.add(s.offset, s.length)
+		case Verify, Repair:
+			s.scrub.unverified.add(s.offset, s.length)
+		}
+	}
+	for _, s := range unanswered {
+		if s.kind == Verify {
+			s.scrub.isWaiting = false
+		}
+		if s.kind == Fetch {
+			w.askNextSource(s.fetch)
+		}
+	}
 }
 
 func (w *Writer) send(l *link, m Message, s sent) {
-	if len(l.unanswered) == 0 {
-		l.waitingSince = w.now
+	if !l.awaitsAnswer() {
+		l.silentSince = w.now
 	}
-	s.kind, s.offset, s.length, s.bytes = m.Kind, m.Offset, m.Length, uint64(len(m.Data))+messageCost
+	s.kind = m.Kind
+	s.offset = m.Offset
+	s.length = m.Length
+	s.bytes = uint64(len(m.Data)) + messageCost
+	s.at = w.now
+
 	l.unanswered = append(l.unanswered, s)
-	l.backlog += s.bytes
-	if l.sinceFlush += min(m.Length, w.config.Run*w.config.Chunk) + messageCost; m.Kind >= Flush {
-		l.sinceFlush = 0
-	}
+	l.flow.noteSent(s, w.config.Chunk)
 	w.effects.Send(l.peer.Id, m)
 }
-
-// messageCost is added to the size of each message, so that the limits in bytes also bound their number.
-const messageCost = 32
 
 // Acked handles the next answer of a mirror, which is untrusted.
 func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
@@ -161,83 +214,67 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 		return
 	}
 	defer w.step()
-	if len(l.unanswered) == 0 || l.unanswered[0].kind != ack.Kind ||
-		uint64(bits.Len64(ack.Differing)) > (l.unanswered[0].length+w.config.Chunk-1)/w.config.Chunk {
+	if !l.awaitsAnswer() || !w.isAnswerTo(l.unanswered[0], ack) {
 		w.hangUp(l)
 		return
 	}
+
 	s := l.unanswered[0]
-	l.unanswered, l.backlog = l.unanswered[1:], l.backlog-s.bytes
-	if s.isCatchUp {
-		l.window--
+	l.unanswered = l.unanswered[1:]
+	l.backlog -= s.bytes
+	l.silentSince = w.now
+	if s.origin == fromCatchUp {
+		l.catchingUp--
 	}
+
 	switch s.kind {
+	case Write, Replace, Repair:
+		l.unmarked = append(l.unmarked, s)
 	case Check:
 		l.checks--
-		for d := ack.Differing; d != 0; d &= d - 1 {
-			l.dirty.add(s.offset+uint64(bits.TrailingZeros64(d))*w.config.Chunk, 1, w.config.Chunk)
-		}
-		l.unflushed = append(l.unflushed, s)
-	case Write:
-		l.unflushed = append(l.unflushed, s)
+		l.dirty.addMask(s.offset, ack.Differing|ack.Unreadable)
+		l.unmarked = append(l.unmarked, s)
+	case Verify:
+		s.scrub.noteAnswer(s.offset, ack)
+	case Fetch:
+		w.noteFetched(s.fetch, ack)
 	case Flush, FlushWhole:
-		l.unflushed, l.failures = l.unflushed[:0], 0
-		if s.number != 0 {
-			l.whole, l.flushing = s.number, false
-		}
+		l.noteFlushed(s)
 	}
-	l.waitingSince = w.now
+	if ack.Unreadable != 0 && s.kind != Fetch {
+		w.noteHealed(l.peer.Id)
+	}
+	l.noteProgress(w.now)
 }
 
-// catchUp sends what a connected copy lacks, and then the flushes that are due.
-func (w *Writer) catchUp(l *link) error {
-	for l.window < w.config.Window && l.dirty.count+l.unknown.count > 0 && (w.allowance > 0 || l.counted) {
-		if err := w.sendRun(l); err != nil {
-			return err
-		}
+// isAnswerTo reports whether an answer is valid for a message.
+func (w *Writer) isAnswerTo(s sent, ack Ack) bool {
+	chunks := (s.length + w.config.Chunk - 1) / w.config.Chunk
+	if ack.Kind != s.kind || uint64(bits.Len64(ack.Differing|ack.Unreadable)) > chunks {
+		return false
 	}
-	if l.lacksNothing() && !l.counted && l.flushedAt != 0 && !l.flushing && !l.peer.Retiring {
-		w.number++
-		l.counted, l.joinAt = true, w.number
+	if s.kind == Fetch {
+		return len(ack.Data) == 0 || uint64(len(ack.Data)) == s.length
 	}
-	needed := max(l.joinAt, 1)
-	if l.counted {
-		needed = max(needed, w.lastFlush)
-	}
-	switch {
-	case l.lacksNothing() && l.flushedAt < needed && !l.flushing:
-		m := Message{Kind: Flush}
-		if l.counted {
-			m.Kind = FlushWhole
-		}
-		l.flushedAt, l.flushing = w.number, true
-		w.send(l, m, sent{number: w.number})
-	case l.sinceFlush > w.config.FlushEvery:
-		w.send(l, Message{Kind: Flush}, sent{})
-	}
-	return nil
+	isComparison := s.kind == Check || s.kind == Verify
+	return len(ack.Data) == 0 && (isComparison || ack.Unreadable == 0)
 }
 
-// sendRun sends the next dirty chunks, or else the hashes of the next unknown ones.
-func (w *Writer) sendRun(l *link) (err error) {
-	m, chunks := Message{Kind: Write}, &l.dirty
-	if chunks.count == 0 || l.isSpared() {
-		m.Kind, chunks = Check, &l.unknown
+func (l *link) noteFlushed(s sent) {
+	l.flushes--
+	l.failures = 0
+	l.flow.noteSynced(s.covers)
+
+	if s.number != 0 {
+		l.whole = s.number
+		l.wasFlushedWhole = true
 	}
-	first, count := chunks.takeRun(w.config.Run)
-	m.Offset = first * w.config.Chunk
-	m.Length = min(count*w.config.Chunk, w.config.Size-m.Offset)
-	if m.Kind == Check {
-		l.checks++
-		m.Data, err = hashChunks(w.file, m.Offset, m.Length, w.config.Chunk)
-	} else {
-		m.Data, err = w.file.Read(m.Offset, m.Length)
+	if s.mark != 0 {
+		l.mark = s.mark
+		l.unmarked = l.unmarked[:0]
 	}
-	if err != nil {
-		return err
+	if s.mark != 0 && s.kind == FlushWhole {
+		l.checkpoint = s.checkpoint
+		l.isInDoubt = false
 	}
-	l.window++
-	w.allowance -= int64(len(m.Data))
-	w.send(l, m, sent{isCatchUp: true})
-	return nil
 }

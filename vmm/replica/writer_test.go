@@ -2,124 +2,533 @@ package replica
 
 import (
 	"bytes"
-	"errors"
 	"strings"
 	"testing"
+
+	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-var errBadSector = errors.New("input/output error")
+// old has three regions.
+const old = "aaaabbbbcccc"
 
-// memoryCopy fails to read the byte '!'.
-type memoryCopy struct {
-	data    []byte
-	label   *logv1.CopyLabel
-	written int // bytes
+const (
+	report     = logv1.Resolution_RESOLUTION_UNSPECIFIED
+	keepWriter = logv1.Resolution_RESOLUTION_KEEP_WRITER
+	keepMirror = logv1.Resolution_RESOLUTION_KEEP_MIRROR
+)
+
+func startPair(t *testing.T) *pair {
+	p := newPair(t, smallConfig, old)
+	p.start()
+	return p
 }
 
-func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
-	if data := c.data[offset:][:length]; !bytes.ContainsRune(data, '!') {
-		return bytes.Clone(data), nil
+// dropMirror cuts the link until the mirror has left the set.
+func (p *pair) dropMirror() {
+	p.isCut = true
+	p.flush()
+}
+
+func TestCleanStartComparesNothing(t *testing.T) {
+	p := startPair(t)
+
+	p.wantChanges("OPEN")
+	if p.own.read+p.mirror.read > 0 {
+		t.Errorf("the copies have read %d and %d bytes", p.own.read, p.mirror.read)
 	}
-	return nil, errBadSector
 }
 
-func (c *memoryCopy) Write(offset, _ uint64, data []byte) error {
-	c.written += copy(c.data[offset:], data)
-	return nil
-}
+func TestCrashReconcilesOnlyRecentRegions(t *testing.T) {
+	for name, write := range map[string][]byte{"a write": []byte("n"), "a discard": nil} {
+		t.Run(name, func(t *testing.T) {
+			p := startPair(t)
+			p.write(0, "A")
+			p.run(15 * second)
+			p.own.data[1] = 'R' // rots in a region that was written long ago
+			if err := p.writer.Write(8, 1, write); err != nil {
+				t.Fatal(err)
+			}
+			p.crash() // before the mirror has got the write
+			p.forgetCounts()
 
-func (c *memoryCopy) StoreLabel(l *logv1.CopyLabel) error { c.label = l; return nil }
-func (*memoryCopy) Sync() error                           { return nil }
-func (*memoryCopy) Grow(uint64) error                     { return nil }
+			p.start()
 
-// recorder implements Effects for one mirror.
-type recorder struct {
-	queue []Message
-	err   error
-}
-
-func (r *recorder) Send(_ *logv1.CopyID, m Message) { r.queue = append(r.queue, m) }
-func (r *recorder) End(err error)                   { r.err = err }
-func (*recorder) HangUp(*logv1.CopyID)              {}
-func (*recorder) Sync(uint64)                       {}
-func (*recorder) Propose(*logv1.SetChange)          {}
-func (*recorder) Open()                             {}
-func (*recorder) Complete(uint64)                   {}
-
-// catchUp compares a whole mirror outside the set with the writer's content, while a guest writes the second byte.
-// The mirror must be partial exactly while it has a mixture of both.
-func catchUp(t *testing.T, content, old string) (*memoryCopy, error) {
-	own, mirror := &memoryCopy{data: []byte(content)}, &memoryCopy{data: []byte(old), label: &logv1.CopyLabel{}}
-	size, epoch, id, effects := uint64(len(content)), &logv1.Incarnation{Index: 1}, &logv1.CopyID{NodeId: 2}, &recorder{}
-	w := NewWriter(Config{Size: size, Chunk: 1, Run: 1, Window: 1, Backlog: 1e6, FlushEvery: 1e6, Timeout: 1e18}, own, nil, []byte("key"), effects, 0)
-	w.Update(&logv1.ReplicationOrder{Writer: true, Epoch: epoch, SessionKey: []byte("key"), CatchUpBytesPerSecond: 1e6, Peers: []*logv1.CopyPeer{{Id: id}}})
-	w.Synced(1)
-	w.Tick(1e9)
-	stream, label, err := NewReceiver(mirror, mirror.label, 1).Accept(epoch, size)
-	if err != nil || !w.Connected(id, label) || !w.CanWrite() || w.Write(1, 1, []byte("g")) != nil {
-		t.Fatalf("the session has not begun (%v)", err)
+			written := string(p.own.data[8:9])
+			p.wantContent("ARaabbbb"+written+"ccc", "Aaaabbbb"+written+"ccc")
+			p.wantChanges("OPEN")
+			if p.mirror.read != 4 {
+				t.Errorf("the mirror has read %d bytes, want one region", p.mirror.read)
+			}
+		})
 	}
-	for ; len(effects.queue) > 0; effects.queue = effects.queue[1:] {
-		ack, err := stream.Handle(effects.queue[0])
-		if now := string(mirror.data); err != nil || now != old && now != string(own.data) && !mirror.label.Partial {
-			t.Fatalf("the mirror has %q, and is not partial (%v)", now, err)
+}
+
+func TestFailoverUsesTheLogOfTheOldWriter(t *testing.T) {
+	p := startPair(t)
+	p.write(8, "n")
+	p.crash()
+
+	p.promote()
+	p.start()
+
+	p.wantContent(old, old)
+}
+
+func TestLogIsKeptForAnAbsentMirror(t *testing.T) {
+	p := startPair(t)
+	p.dropMirror()
+	p.write(4, "n")
+	p.run(60 * second)
+	p.stop()
+	p.own.data[0] = 'R'
+	p.forgetCounts()
+
+	p.isCut = false
+	p.start()
+	p.awaitInSync()
+
+	p.wantContent("Raaanbbbcccc", "aaaanbbbcccc")
+	if p.mirror.written != 2 {
+		t.Errorf("the mirror has got %d bytes, want one chunk", p.mirror.written)
+	}
+}
+
+func TestShrunkWriterIsNotBelieved(t *testing.T) {
+	t.Run("between sessions", func(t *testing.T) {
+		p := newPair(t, smallConfig, old)
+		p.own.data = nil
+		p.start()
+		p.wantEnd(ErrShrunk)
+		p.wantChanges()
+	})
+	t.Run("under its guest", func(t *testing.T) {
+		p := startPair(t)
+		p.own.data = p.own.data[:4]
+		_ = p.writer.Write(0, 1, []byte("n")) // the end of the session has the error too
+		p.wantEnd(ErrShrunk)
+		p.wantContent("aaaa", old)
+	})
+}
+
+func TestShrunkMirrorIsFilledAgain(t *testing.T) {
+	p := startPair(t)
+	p.mirror.data = p.mirror.data[:4]
+
+	p.write(0, "n")
+	p.flush()
+	p.awaitInSync()
+
+	p.wantChanges("OPEN", "DROP", "ADD")
+	p.wantContent("naaabbbbcccc", "naaabbbbcccc")
+}
+
+func TestWriterThatHasGoneBackYields(t *testing.T) {
+	endings := map[string]func(*pair){
+		"after a clean end": (*pair).stop,
+		"after a crash": func(p *pair) {
+			p.run(3 * second)
+			p.crash()
+		},
+	}
+	for name, end := range endings {
+		t.Run(name, func(t *testing.T) {
+			p := startPair(t)
+			p.write(0, "mon")
+			p.flush()
+			p.run(3 * second)
+			putBack := p.own.snapshot() // in the middle of the session
+			p.write(0, "fri")
+			p.flush()
+			end(p)
+
+			putBack()
+			p.start()
+
+			p.wantEnd(ErrOutdated)
+			p.wantContent("monabbbbcccc", "friabbbbcccc")
+		})
+	}
+}
+
+func TestNewerMirrorThatReturnsLateIsNotOverwritten(t *testing.T) {
+	p := newPair(t, smallConfig, old)
+	putBack := p.own.snapshot()
+	p.start()
+	p.write(0, "fri")
+	p.stop()
+	putBack()
+
+	p.isCut = true
+	p.start()
+	p.write(0, "sat")
+	p.stop()
+	p.start() // the checkpoints of the writer are far ahead now
+	p.isCut = false
+	p.run(10 * second)
+
+	p.wantContent("satabbbbcccc", "friabbbbcccc")
+	if len(p.order.Peers) > 0 {
+		t.Errorf("the cluster has not learnt of the newer mirror: %v", p.changes)
+	}
+}
+
+func TestMirrorThatHasGoneBackSavesWhatItLoses(t *testing.T) {
+	p := newPair(t, smallConfig, old)
+	putBack := p.mirror.snapshot()
+	p.start()
+	p.write(0, "fr")
+	p.stop()
+	putBack()
+	p.own.data[8] = 'R' // no log tells this from a write
+	p.forgetCounts()
+
+	p.start()
+	p.awaitInSync()
+
+	p.wantChanges("OPEN", "DROP", "ADD")
+	p.wantContent("fraabbbbRccc", "fraabbbbRccc")
+	p.wantSaved(p.mirror, "0:aa", "8:cc")
+}
+
+func TestMirrorThatGoesBackDuringItsCatchUpIsNoticed(t *testing.T) {
+	config := smallConfig
+	config.MinUnsynced = 1 // a flush follows each message
+	p := newPair(t, config, old)
+	p.start()
+	p.dropMirror()
+	p.write(0, "nnnnnnnnnnnn")
+	p.isCut = false
+	p.messageTime = tick
+	p.await("the first chunk", func() bool { return p.mirror.data[0] == 'n' })
+	putBack := p.mirror.snapshot()
+	p.await("the last chunk", func() bool { return p.mirror.data[11] == 'n' })
+
+	putBack()
+	p.writer.Disconnected(p.peer.Id)
+	p.awaitInSync()
+
+	p.wantContent("nnnnnnnnnnnn", "nnnnnnnnnnnn")
+}
+
+func TestScrubReportsRotAndNoWrite(t *testing.T) {
+	p := startPair(t)
+	p.own.data[9] = 'R'
+	p.messageTime = tick
+
+	p.verify(report)
+	for i := 0; p.peer.Verification != nil; i++ {
+		p.write(i%8, string(rune('0'+i%10)))
+		p.step()
+	}
+
+	if d := p.peer.Differences; len(d) != 1 || d[0].Offset != 8 || d[0].Length != 2 {
+		t.Errorf("the differences are %v, want the chunk at 8", d)
+	}
+	if string(p.own.data[8:]) != "cRcc" || string(p.mirror.data[8:]) != "cccc" {
+		t.Errorf("the scrub has changed a copy: %q and %q", p.own.data, p.mirror.data)
+	}
+}
+
+func TestRepairFromTheWriter(t *testing.T) {
+	p := startPair(t)
+	p.mirror.data[0] = 'R'
+	p.mirror.data[9] = 'R'
+	p.verify(report)
+	p.awaitVerified()
+	p.write(0, "nn") // so that this chunk does not differ any more
+
+	p.verify(keepWriter)
+	p.awaitVerified()
+
+	p.wantContent("nnaabbbbcccc", "nnaabbbbcccc")
+	p.wantSaved(p.mirror, "8:cR")
+}
+
+func TestRepairFromTheMirrorWaitsForTheNextStart(t *testing.T) {
+	p := startPair(t)
+	p.own.data[9] = 'R'
+
+	p.verify(keepMirror)
+	p.run(10 * second)
+	p.wantContent("aaaabbbbcRcc", old)
+
+	p.stop()
+	p.messageTime = tick
+	p.start()
+	p.wantContent(old, old)
+	p.wantSaved(p.own, "8:cR")
+	p.awaitVerified()
+}
+
+func TestKnownDifferenceIsSavedWhenACrashResolvesIt(t *testing.T) {
+	p := startPair(t)
+	p.own.data[9] = 'R'
+	p.verify(report)
+	p.awaitVerified()
+	p.write(11, "n")
+	p.flush()
+	p.crash()
+
+	p.start()
+
+	p.wantSaved(p.mirror, "8:cc")
+}
+
+func TestUnreadableBlockComesFromTheOtherCopy(t *testing.T) {
+	t.Run("for the guest", func(t *testing.T) {
+		p := startPair(t)
+		p.own.data[5] = '!'
+		p.writer.Fetch(1, 3, 4)
+		p.deliver()
+		if string(p.fetched) != "abbb" || len(p.writer.Healed()) != 1 {
+			t.Errorf("the guest gets %q, and the healed copies are %v", p.fetched, p.writer.Healed())
 		}
-		w.Acked(id, ack)
-	}
-	return mirror, effects.err
-}
-
-func TestBadSectorOfTheWriterLeavesAWholeMirrorUnchanged(t *testing.T) {
-	old := strings.Repeat("o", 8)
-	if mirror, err := catchUp(t, "nnnnnnn!", old); err != errBadSector || mirror.label.Partial || string(mirror.data) != old {
-		t.Errorf("the session has ended with %v, and the mirror has %q with the label %v", err, mirror.data, mirror.label)
-	}
-	if mirror, err := catchUp(t, "nnnnnnnn", old); err != nil || mirror.label.Partial || string(mirror.data) != "ngnnnnnn" {
-		t.Errorf("without a bad sector, the mirror has %q with the label %v (%v)", mirror.data, mirror.label, err)
-	}
-}
-
-func TestReturningCopyReceivesOnlyChanges(t *testing.T) {
-	if mirror, err := catchUp(t, "ooooonoo", "oooooooo"); err != nil || string(mirror.data) != "ogooonoo" || mirror.written != 2 {
-		t.Errorf("the mirror has %q after %d written bytes, want 2 (%v)", mirror.data, mirror.written, err)
-	}
-}
-
-func TestCatchUpKeepsItsRate(t *testing.T) {
-	const size, chunk, rate, seconds = 100_000, 1000, 4000, 10
-	own, mirror := &memoryCopy{data: bytes.Repeat([]byte("n"), size)}, &memoryCopy{data: make([]byte, size), label: &logv1.CopyLabel{}}
-	epoch, id, effects := &logv1.Incarnation{Index: 1}, &logv1.CopyID{NodeId: 2}, &recorder{}
-	w := NewWriter(Config{Size: size, Chunk: chunk, Run: 1, Window: 1, Backlog: 1e6, FlushEvery: 1e6, Timeout: 1e18}, own, nil, []byte("key"), effects, 0)
-	w.Update(&logv1.ReplicationOrder{Writer: true, Epoch: epoch, SessionKey: []byte("key"), CatchUpBytesPerSecond: rate, Peers: []*logv1.CopyPeer{{Id: id}}})
-	w.Synced(1)
-	stream, label, err := NewReceiver(mirror, mirror.label, chunk).Accept(epoch, size)
-	if err != nil || !w.Connected(id, label) {
-		t.Fatalf("the session has not begun (%v)", err)
-	}
-	for now := int64(1e8); now <= seconds*1e9; now += 1e8 {
-		for w.Tick(now); len(effects.queue) > 0; effects.queue = effects.queue[1:] {
-			ack, _ := stream.Handle(effects.queue[0])
-			w.Acked(id, ack)
+		p.wantContent(old, old)
+	})
+	t.Run("after a crash", func(t *testing.T) {
+		p := startPair(t)
+		p.write(4, "n")
+		p.flush()
+		p.crash()
+		p.own.data[5] = '!'
+		p.start()
+		p.wantContent("aaaanbbbcccc", "aaaanbbbcccc")
+		p.wantChanges("OPEN", "OPEN")
+	})
+	t.Run("in a scrub", func(t *testing.T) {
+		p := startPair(t)
+		p.own.data[5] = '!'
+		p.mirror.data[9] = '!'
+		p.verify(report)
+		p.awaitVerified()
+		p.wantContent(old, old)
+		if len(p.peer.Differences) > 0 || len(p.writer.Healed()) != 2 {
+			t.Errorf("the differences are %v, and the healed copies %v", p.peer.Differences, p.writer.Healed())
 		}
+	})
+}
+
+func TestFetchDoesNotUndoAWrite(t *testing.T) {
+	p := startPair(t)
+	p.own.data[5] = '!'
+	p.messageTime = tick
+
+	p.writer.Fetch(1, 5, 1)
+	p.write(5, "n")
+	p.own.data[5] = '!'
+	p.run(second)
+
+	p.wantContent("aaaab!bbcccc", "aaaabnbbcccc")
+}
+
+func TestUnreadableBlockWithoutASourceEndsNoGuest(t *testing.T) {
+	p := startPair(t)
+	p.dropMirror()
+	p.write(0, "nnnnnnnn")
+	p.stop()
+	p.own.data[7] = '!'
+
+	p.isCut = false
+	p.start()
+	p.write(8, "n")
+	p.flush()
+	p.run(60 * second)
+
+	if p.isEnded || p.condition() != logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE {
+		t.Errorf("the session has ended: %t (%v), and the mirror's condition is %v", p.isEnded, p.err, p.condition())
 	}
-	if got := bytes.Count(mirror.data, []byte("n")); got == 0 || got > rate*seconds {
-		t.Errorf("the mirror has got %d bytes, want some, and at most %d", got, rate*seconds)
+	if p.mirror.label.Partial || string(p.mirror.data) != old {
+		t.Errorf("the mirror has %q with the label %v, and can't serve a recovery", p.mirror.data, p.mirror.label)
+	}
+
+	p.peer.FillsUnreadable = true
+	p.reorder()
+	p.awaitInSync()
+	p.wantContent("nnnnnnnbnccc", "nnnnnnnbnccc")
+}
+
+func TestMirrorIsPartialWhileItHasAMixture(t *testing.T) {
+	p := startPair(t)
+	p.dropMirror()
+	p.write(0, "nnnnnnnnnnnn")
+
+	p.isCut = false
+	p.messageTime = tick
+	p.await("the mirror joins the set", func() bool {
+		has := string(p.mirror.data)
+		if isMixed := has != old && has != string(p.own.data); isMixed && !p.mirror.label.Partial {
+			t.Fatalf("the mirror has %q, and is not partial", has)
+		}
+		return p.peer.InSync
+	})
+
+	if p.mirror.label.Partial {
+		t.Error("the mirror is in the set, and partial")
+	}
+}
+
+const mib = 1 << 20
+
+// startLargePair returns a pair with real limits, and the data for one large write.
+func startLargePair(t *testing.T, mibs int) (p *pair, data string) {
+	config := DefaultConfig(0)
+	config.HasGuest = true
+	p = newPair(t, config, string(make([]byte, mibs*mib)))
+	p.start()
+	return p, strings.Repeat("n", mib)
+}
+
+// The times in these tests are simulated.
+func TestSlowMirrorSlowsTheGuestAndStaysInSync(t *testing.T) {
+	for name, speed := range map[string]int64{"4 Mbit/s": 500_000, "8 MB/s": 8_000_000} {
+		t.Run(name, func(t *testing.T) {
+			p, data := startLargePair(t, 4)
+			p.speed = speed
+			for i := range 60 {
+				p.write(i%4*mib, data)
+				if i%20 == 19 {
+					p.write(0, "small")
+					p.flush()
+				}
+			}
+			p.wantChanges("OPEN")
+		})
+	}
+}
+
+func TestMirrorThatAnswersDropByDropIsDropped(t *testing.T) {
+	p := startPair(t)
+	p.messageTime = 2 * second
+	for range 20 {
+		p.write(0, "n")
+	}
+
+	if waited := p.flush(); waited > Timeout+2*tick {
+		t.Errorf("the flush has waited %d ms", waited/1e6)
+	}
+	p.wantChanges("OPEN", "DROP")
+}
+
+func TestMirrorThatReconnectsAllTheTimeIsDropped(t *testing.T) {
+	p := startPair(t)
+	p.messageTime = second
+	p.write(0, "n")
+
+	p.writer.Flush(1)
+	waited := p.await("the flush", func() bool {
+		if p.now%(15*tick) == 0 {
+			p.writer.Disconnected(p.peer.Id)
+		}
+		return p.flushes == 1
+	})
+
+	if waited > Timeout+2*tick {
+		t.Errorf("the flush has waited %d ms", waited/1e6)
+	}
+}
+
+func TestCatchUpOntoASlowDiskKeepsItsProgress(t *testing.T) {
+	p, data := startLargePair(t, 64)
+	p.dropMirror()
+	for i := range 64 {
+		p.write(i*mib, data)
+	}
+
+	p.isCut = false
+	p.speed = 8_000_000
+	p.await("half of the data", func() bool { return p.mirror.written > 32*mib })
+	p.writer.Disconnected(p.peer.Id)
+	p.awaitInSync()
+
+	if p.mirror.written > 74*mib {
+		t.Errorf("the mirror has written %d MiB for 64 missing ones", p.mirror.written/mib)
+	}
+}
+
+func TestCatchUpNeverStallsTheGuest(t *testing.T) {
+	p, data := startLargePair(t, 16)
+	p.dropMirror()
+	p.isCut = false
+	p.speed = 20_000 // a write takes 50 s
+
+	for i := range 200 {
+		if waited := p.write(i%16*mib, data) + p.flush(); waited > 2*(Timeout+2*tick) {
+			t.Fatalf("write %d has waited %d ms", i, waited/1e6)
+		}
+		p.run(2 * tick)
+	}
+
+	if c := p.condition(); c != logv1.CopyCondition_COPY_CONDITION_TOO_SLOW && c != logv1.CopyCondition_COPY_CONDITION_UNREACHABLE {
+		t.Errorf("the mirror's condition is %v", c)
+	}
+}
+
+func TestUnreachableMirrorIsReported(t *testing.T) {
+	p := startPair(t)
+	p.dropMirror()
+	p.run(stallTime + second)
+	if p.condition() != logv1.CopyCondition_COPY_CONDITION_UNREACHABLE {
+		t.Errorf("the mirror's condition is %v", p.condition())
+	}
+
+	p.isCut = false
+	p.awaitInSync()
+	if list := p.writer.Progress(); len(list) > 0 {
+		t.Errorf("the report about an in-sync mirror is %v", list)
+	}
+}
+
+func TestCatchUpKeepsItsRateAndItsTurn(t *testing.T) {
+	p, data := startLargePair(t, 32)
+	p.dropMirror()
+	for i := range 32 {
+		p.write(i*mib, data)
+	}
+	p.order.CatchUpBytesPerSecond = mib
+	p.peer.Queued = true
+	p.reorder()
+	p.isCut = false
+
+	p.run(60 * second)
+	if p.mirror.written > 0 || p.condition() != logv1.CopyCondition_COPY_CONDITION_CATCHING_UP {
+		t.Errorf("the queued mirror has got %d bytes, and has the condition %v", p.mirror.written, p.condition())
+	}
+
+	p.peer.Queued = false
+	p.reorder()
+	p.run(10 * second)
+	if got := bytes.Count(p.mirror.data, []byte("n")); got == 0 || got > 11*mib {
+		t.Errorf("the mirror has got %d bytes, want some, and at most 11 MiB", got)
 	}
 }
 
 // Seed 900146: a restored cluster waited for a copy that had been removed long before.
 func TestLabelForgetsRemovedCopy(t *testing.T) {
-	own := &memoryCopy{}
-	w := NewWriter(Config{Size: 1, Chunk: 1}, own, &logv1.CopyLabel{Closed: true, Session: &logv1.Incarnation{Index: 1}}, []byte("key"), &recorder{}, 0)
-	order := func(version uint64, peers ...*logv1.CopyPeer) *logv1.ReplicationOrder {
-		return &logv1.ReplicationOrder{Writer: true, Version: version, Epoch: &logv1.Incarnation{Index: 2}, SessionKey: []byte("key"), Peers: peers}
+	p := startPair(t)
+
+	p.order.Peers = nil
+	p.reorder()
+
+	if members := p.own.label.Members; len(members) != 1 {
+		t.Errorf("the label lists %v, want only the writer", members)
 	}
-	kept, removed := &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, InSync: true}, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 3}, InSync: true}
-	w.Update(order(1, kept, removed))
-	w.Synced(1)
-	if w.Update(order(2, kept)); len(own.label.Members) != 2 || !SameCopy(own.label.Members[1], kept.Id) {
-		t.Errorf("the label lists %v, want the writer and the copy on host 2", own.label.Members)
-	}
+}
+
+func TestActivityLogKeepsEachRangeWhateverTheSize(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var log *logv1.ActivityLog
+		offsets := rapid.SliceOfN(rapid.Uint64Range(0, 4<<40), 1, 8).Draw(t, "offsets")
+		length := rapid.Uint64Range(1, 64*mib).Draw(t, "length")
+		for _, offset := range offsets {
+			log = withRange(log, offset, length, 4*mib)
+		}
+
+		for _, offset := range offsets {
+			if !isLogged(log, offset, length) || !isValidLog(log) {
+				t.Fatalf("the log lacks the range at %d, or has %d bytes", offset, len(log.Bitmap))
+			}
+		}
+	})
 }

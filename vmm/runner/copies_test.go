@@ -75,7 +75,7 @@ func testCopies(t *testing.T, r rig) {
 	r.awaitExit(i, driver.Exited)
 	file := r.h.volumes.DiskPath(o.Uid)
 	data, _ := os.ReadFile(file)
-	if report, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || !report.Label.Closed || !bytes.Contains(data, []byte("1-")) {
+	if report, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || report.Label.Confirmed == nil || len(report.Label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
 		t.Fatalf("the label is %v (%v), or the file lacks the guest's mark", report.GetLabel(), err)
 	}
 

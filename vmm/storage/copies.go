@@ -110,7 +110,39 @@ func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
 	case r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && o.Format != r.Format:
 		return v.startConversion(r)
 	}
+
+	// Zeros would hide the loss. The report has the fault, and the receiver of a mirror starts again with an empty label.
+	if errors.Is(v.checkCopy(o), replica.ErrShrunk) {
+		return nil
+	}
 	return v.grow(o)
+}
+
+// checkCopy returns why the labelled file of an order can't be believed, or can't be examined.
+func (v *Volumes) checkCopy(o *logv1.VolumeOrder) error {
+	report, err := blockserver.ReadLabel(v.dirOf(o.Uid))
+	if err != nil {
+		return err
+	}
+	_, err = v.faultOf(o.Uid, report.Label, o.Replication)
+	return err
+}
+
+// faultOf returns the result of replica.Fault for the label that was just read from a copy. The order may be nil.
+func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, o *logv1.ReplicationOrder) (logv1.FileFault, error) {
+	info, err := os.Lstat(v.DiskPath(uid))
+	if err != nil {
+		return logv1.FileFault_FILE_FAULT_UNSPECIFIED, err
+	}
+
+	fault, err := replica.Fault(label, o, uint64(info.Size()))
+	switch fault {
+	case logv1.FileFault_FILE_FAULT_SHRUNK:
+		err = fmt.Errorf("%w: %s has %d of %d bytes", err, v.DiskPath(uid), info.Size(), label.SizeBytes)
+	case logv1.FileFault_FILE_FAULT_OUTDATED:
+		err = fmt.Errorf("%w: was %s put back from a snapshot or a backup?", err, v.dirOf(uid))
+	}
+	return fault, err
 }
 
 // syncServers tells the supervisor which block servers should run.
@@ -132,15 +164,16 @@ func (v *Volumes) syncServers() {
 		case err == nil && r.Copy != o.Copy:
 			delete(orders, uid)
 		case err != nil, !v.isRaw(r), v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
+		case !isMirror(o) && !isWritten && replica.NeedsSession(o.Replication) && v.checkCopy(o) != nil: // the session would end at once
 		case isMirror(o) && (!isWritten || v.guests[uid] != nil && !v.guests[uid].isActive), !isWritten && replica.NeedsSession(o.Replication):
-			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: o})
+			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: o})
 		default:
 			wants = append(wants, blockserver.Want{Volume: uid, Order: o, IsIdle: true})
 		}
 	}
 	for uid, g := range v.guests {
 		if g.isActive {
-			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: orders[uid], Guest: g.name})
+			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: orders[uid], Guest: g.name})
 		}
 	}
 	v.servers.Set(wants)
@@ -154,11 +187,17 @@ func (v *Volumes) openCopy(vm string, o *logv1.VolumeOrder, isIncoming bool, d *
 	}
 	isQcow2 := current.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
 	hasOther := slices.ContainsFunc(o.GetReplication().GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
-	switch {
-	case o.Replication != nil && current.Copy != o.Copy:
+	if o.Replication != nil && current.Copy != o.Copy {
 		return errOtherCopy
-	case isMirror(o) && !isIncoming:
+	}
+	if isMirror(o) && !isIncoming {
 		return errors.New("the copy on this host is not the writer")
+	}
+	if err := v.checkCopy(o); err != nil {
+		return err
+	}
+
+	switch {
 	case d.ReadOnly:
 		d.Format = map[bool]string{true: "qcow2", false: "raw"}[isQcow2]
 		return nil
@@ -168,9 +207,6 @@ func (v *Volumes) openCopy(vm string, o *logv1.VolumeOrder, isIncoming bool, d *
 		return errors.New("the volume is being converted to raw")
 	case hasOther && v.servers.Failure(o.Uid) != "": // a session would drop the copies that the VM can move to
 		return errors.New(v.servers.Failure(o.Uid))
-	}
-	if _, err := blockserver.ReadLabel(v.dirOf(o.Uid)); err != nil {
-		return err
 	}
 	d.Server, d.Bytes = blockserver.NewGuestName(), int64(current.SizeMib)<<20
 	v.guests[o.Uid], v.assigned[o.Uid] = &guestServer{vm, d.Server, !isIncoming}, o
@@ -223,6 +259,26 @@ func (v *Volumes) reportCopy(r *logv1.VolumeReport) {
 	if v.servers != nil {
 		r.Error = cmp.Or(v.servers.Report(r.Uid, r.Replication), r.Error)
 	}
+	if r.Replication == nil {
+		return
+	}
+
+	fault, err := v.faultOf(r.Uid, r.Replication.Label, v.orderOfCopy(r.Uid, r.Copy))
+	if fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
+		r.Fault = fault
+		r.Error = err.Error()
+	}
+	r.Replication.Label = replica.ForReport(r.Replication.Label)
+}
+
+// orderOfCopy returns the listed order for one file of a volume, or nil.
+func (v *Volumes) orderOfCopy(uid string, copy uint64) *logv1.ReplicationOrder {
+	for _, o := range v.orders {
+		if o.Uid == uid && o.Copy == copy {
+			return o.Replication
+		}
+	}
+	return nil
 }
 
 // Has reports whether this host has a directory for a volume.

@@ -40,7 +40,12 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		if st, err := os.Stat(from); err == nil && uint64(st.Size()) > m.Volume.SizeMib<<20 {
 			return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", m.Disk, st.Size(), m.Volume.SizeMib)
 		}
-		if err := hostfs.CopyFile(ctx, from, filepath.Join(tmp, m.Volume.Uid)); err != nil {
+		to := filepath.Join(tmp, m.Volume.Uid)
+		if err := hostfs.CopyFile(ctx, from, to); err != nil {
+			return err
+		}
+		// The disk may have grown after the snapshot, and a smaller file would count as lost.
+		if err := os.Truncate(to, int64(m.Volume.SizeMib)<<20); err != nil {
 			return err
 		}
 	}
@@ -64,7 +69,7 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		}
 	}()
 	for _, m := range mounts {
-		if err := blockserver.MarkChanged(ctx, v.dirOf(m.Volume.Uid)); err != nil {
+		if err := blockserver.MarkChanged(ctx, v.dirOf(m.Volume.Uid), m.Volume.SizeMib<<20); err != nil {
 			return err
 		}
 	}

@@ -165,7 +165,7 @@ func TestRestoreReplacesAllVolumesOrNone(t *testing.T) {
 	}
 	h.keep(mounts[0].Volume, mounts[1].Volume)
 	h.check(os.Remove(filepath.Join(h.dirOf("1-1"), blockserver.LabelFile)))
-	h.check(blockserver.CreateLabel(h.dirOf("1-1"), &logv1.CopyLabel{Closed: true}))
+	h.check(blockserver.CreateLabel(h.dirOf("1-1"), &logv1.CopyLabel{}))
 	wantContent := func(want string) {
 		t.Helper()
 		for _, m := range mounts {
@@ -185,7 +185,7 @@ func TestRestoreReplacesAllVolumesOrNone(t *testing.T) {
 	mounts[1].Volume.Replication.Peers = nil
 	h.check(h.RestoreOwn(t.Context(), "vm", snapshot, mounts))
 	wantContent("saved")
-	if r, err := blockserver.ReadLabel(h.dirOf("1-1")); err != nil || r.Label.Closed {
+	if r, err := blockserver.ReadLabel(h.dirOf("1-1")); err != nil || len(r.Label.Log.GetBitmap()) == 0 {
 		t.Errorf("the label of a replaced file is %v (%v)", r, err)
 	}
 

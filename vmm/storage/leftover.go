@@ -152,6 +152,7 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 		list = append(list, d)
 	}
 	list = append(list, l.volumes.listUnknown()...)
+	list = append(list, l.volumes.listSaved()...)
 	return append(list, l.snapshots.listUnknown()...), nil
 }
 
@@ -260,10 +261,14 @@ func (l *Leftovers) find(id string) (*logv1.LeftDisk, string, error) {
 func (l *Leftovers) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, dir, err := l.find(id)
+	d, dir, err := l.find(id)
 	if err != nil {
 		return err
 	}
+	if l.volumes.isSaved(d) {
+		return l.volumes.deleteSaved(d)
+	}
+
 	trash := filepath.Join(l.trash, fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
 	if err := durable.Rename(dir, trash); err != nil {
 		return err
@@ -281,7 +286,7 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 		return err
 	}
 	if d.Format == 0 {
-		return fmt.Errorf("%w: %s is a directory, and a volume must be a file", ErrLeftover, d.Path)
+		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrLeftover, d.Path)
 	}
 	o, done, err := l.volumes.reserve(ctx, volume)
 	if err != nil {

@@ -356,6 +356,7 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	if err := durable.Rename(v.dirOf(o.Uid), trash); err != nil {
 		return err
 	}
+	v.removeEmptySaved(o.Uid)
 	go func() { // a large file takes long, and the proposals of block servers need the lock
 		if err := os.RemoveAll(trash); err != nil {
 			v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)

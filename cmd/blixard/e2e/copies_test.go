@@ -50,8 +50,8 @@ func (r *roamer) checkClosedAndEqual(a, b *Node) {
 	for i := range copyDirs(a) {
 		var content [][]byte
 		for _, dir := range []string{copyDirs(a)[i], copyDirs(b)[i]} {
-			if report, err := blockserver.ReadLabel(dir); err != nil || !report.Label.Closed {
-				r.t.Errorf("the label in %s is not closed: %v (%v)", dir, report.GetLabel(), err)
+			if report, err := blockserver.ReadLabel(dir); err != nil || len(report.Label.Log.GetBitmap()) > 0 {
+				r.t.Errorf("the label in %s has regions to reconcile: %v (%v)", dir, report.GetLabel(), err)
 			}
 			content = append(content, orPanic(os.ReadFile(filepath.Join(dir, blockserver.DiskFile))))
 		}

@@ -53,14 +53,14 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 	g.flush()
 	await(t, "the mirror is in the set", r.isInSync)
 	r.requireEqual()
-	if got := r.mirror.content(); got[100] != 0 || got[5<<20] != 'x' || len(got) != sizeMiB<<20 || r.mirror.report().Label.Closed {
-		t.Fatal("the mirror lacks a write, or its label is closed")
+	if got := r.mirror.content(); got[100] != 0 || got[5<<20] != 'x' || len(got) != sizeMiB<<20 || r.mirror.isSettled() {
+		t.Fatal("the mirror lacks a write, or its activity log is empty")
 	}
 	g.write(0, "not flushed")
 	g.send(nbd.Disconnect, 0, 0, nil)
 	check(t, g.server.Wait())
-	if r.requireEqual(); !r.writer.report().Label.Closed || !r.mirror.report().Label.Closed {
-		t.Fatal("the labels are not closed")
+	if r.requireEqual(); !r.writer.isSettled() || !r.mirror.isSettled() {
+		t.Fatal("the labels are not settled")
 	}
 }
 
@@ -137,8 +137,8 @@ func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
 	await(t, "the mirror is in the set", r.isInSync)
 	r.with(func() { r.guest = ""; r.step() })
 	r.writer.daemon.Load().AwaitClosed(g.name)
-	if r.requireEqual(); !r.writer.report().Label.Closed || !r.mirror.report().Label.Closed {
-		t.Fatal("the labels are not closed")
+	if r.requireEqual(); !r.writer.isSettled() || !r.mirror.isSettled() {
+		t.Fatal("the labels are not settled")
 	}
 	g.send(nbd.Write, 0, 4, []byte("late"))
 	g.expectSilence(200 * time.Millisecond)
@@ -165,7 +165,7 @@ func TestHandOverKeepsAStalledProcess(t *testing.T) {
 	s.AwaitClosed(g.name)
 	g.expectSilence(200 * time.Millisecond)
 	check(t, g.server.Process.Signal(unix.SIGCONT))
-	await(t, "the session closes", func() bool { return r.writer.report().Label.Closed })
+	await(t, "the session closes", func() bool { return r.writer.isSettled() })
 }
 
 // The pid of a connection that has ended may belong to any process. Here the block server plays that process.
@@ -383,21 +383,21 @@ func TestStatusOfAMirrorProposesNothing(t *testing.T) {
 	session := mirror
 	mirror.sanitize(true)
 	session.sanitize(false)
-	if mirror.Change != nil || mirror.Progress != nil || len(mirror.Error) > 300 || session.Change == nil || len(session.Progress) != maxCopies-2 {
+	if mirror.Change != nil || mirror.Progress != nil || len(mirror.Error) > 300 || session.Change == nil || len(session.Progress) != replica.MaxCopies-2 {
 		t.Fatalf("the mirror has %+v, and the session %+v", mirror, session)
 	}
 }
 
 // FuzzLabel gives the slots a valid checksum, as a compromised block server would.
 func FuzzLabel(f *testing.F) {
-	valid, _ := proto.Marshal(&logv1.CopyLabel{Closed: true, Members: []*logv1.CopyID{{NodeId: 1}}})
+	valid, _ := proto.Marshal(&logv1.CopyLabel{Partial: true, Members: []*logv1.CopyID{{NodeId: 1}}})
 	f.Add(append(be.AppendUint16(make([]byte, 8), uint16(len(valid))), valid...))
 	f.Add(append(make([]byte, 8), 0xff, 0xff))
 	f.Fuzz(func(t *testing.T, content []byte) {
 		file := make([]byte, 2*slotBytes)
 		copy(file[4:slotBytes], content)
 		sealSlot(file[:slotBytes])
-		if label, _, err := readSlots(bytes.NewReader(file)); err == nil && proto.Size(label) > 300 {
+		if label, _, err := readSlots(bytes.NewReader(file)); err == nil && proto.Size(replica.ForReport(label)) > 400 {
 			t.Fatalf("the daemon would report a label of %d bytes", proto.Size(label))
 		}
 	})
@@ -414,24 +414,33 @@ func (f memoryFile) Write(offset, length uint64, data []byte) error {
 	copy(f[offset:][:len(data)], data)
 	return nil
 }
-func (memoryFile) StoreLabel(*logv1.CopyLabel) error { return nil }
-func (memoryFile) Sync() error                       { return nil }
-func (memoryFile) Grow(uint64) error                 { return nil }
+func (f memoryFile) Size() (uint64, error)              { return uint64(len(f)), nil }
+func (memoryFile) LoadLabel() (*logv1.CopyLabel, error) { return &logv1.CopyLabel{}, nil }
+func (memoryFile) Save(uint64, uint64, []byte) error    { return nil }
+func (memoryFile) DropCache(uint64, uint64)             {}
+func (memoryFile) StoreLabel(*logv1.CopyLabel) error    { return nil }
+func (memoryFile) Sync() error                          { return nil }
+func (memoryFile) Grow(uint64) error                    { return nil }
 
 func FuzzStream(f *testing.F) {
 	var seed bytes.Buffer
 	for _, m := range []replica.Message{
 		{Kind: replica.Adopt}, {Kind: replica.Write, Offset: 990, Length: 2, Data: []byte("hi")}, {Kind: replica.Write, Length: 1000},
-		{Kind: replica.Check, Length: 100, Data: make([]byte, 64)}, {Kind: replica.FlushWhole}, {Kind: replica.Close},
+		{Kind: replica.Check, Length: 100, Data: make([]byte, 64)}, {Kind: replica.FlushWhole}, {Kind: replica.Fetch, Length: 10},
+		{Kind: replica.Replace, Length: 2, Data: []byte("hi")},
 	} {
 		writeMessage(&seed, m)
 	}
 	f.Add(seed.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.Members) > maxCopies {
+		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.Members) > replica.MaxCopies {
 			t.Fatalf("the label has %d members", len(label.Members))
 		}
-		stream, _, err := replica.NewReceiver(make(memoryFile, 1000), &logv1.CopyLabel{}, 64).Accept(nil, 1000)
+		if ack, err := readAck(bytes.NewReader(data)); err == nil && len(ack.Data) > replica.MaxFetch {
+			t.Fatalf("an answer has %d bytes", len(ack.Data))
+		}
+		config := replica.Config{Block: 16, Chunk: 64, Region: 256}
+		stream, _, err := replica.NewReceiver(config, make(memoryFile, 1000), &logv1.CopyLabel{}).Accept(nil, 1000)
 		for messages := (messageReader{r: bytes.NewReader(data)}); err == nil; {
 			var m replica.Message
 			if m, err = messages.next(); err == nil {

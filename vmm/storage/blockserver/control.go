@@ -1,16 +1,19 @@
 package blockserver
 
 import (
+	"crypto/ed25519"
 	"encoding/json"
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
 )
 
 // A block server listens on a control socket, which only the daemon's user can open. Each packet is a JSON object.
@@ -18,7 +21,7 @@ import (
 
 // command is a packet from the daemon.
 type command struct {
-	// Begin passes the disk and the label. A process serves one copy in its life, and ignores a second Begin.
+	// Begin passes the disk, the label, and usually the archive for saved regions. A process serves one copy in its life, and ignores a second Begin.
 	Begin bool `json:"begin,omitempty"`
 	// Key is the private key of a mirror, with Begin.
 	Key []byte `json:"key,omitempty"`
@@ -40,7 +43,8 @@ type status struct {
 	Ended    bool                  `json:"ended,omitempty"`
 	Change   *logv1.SetChange      `json:"change,omitempty"`
 	Progress []*logv1.CopyProgress `json:"progress,omitempty"`
-	// Labels counts the stored labels.
+	Healed   []*logv1.CopyID       `json:"healed,omitempty"`
+	// Labels counts the stored labels that were news.
 	Labels uint64 `json:"labels,omitempty"`
 	// Error is why a session has ended, or why a receiver can't write its copy.
 	Error      string `json:"error,omitempty"`
@@ -49,22 +53,34 @@ type status struct {
 
 // sanitize bounds an untrusted status. Only a session can propose.
 func (s *status) sanitize(isMirror bool) {
-	if c := s.Change; isMirror || len(c.GetSessionKey()) != 32 ||
-		c.Kind < logv1.SetChangeKind_SET_CHANGE_KIND_OPEN || c.Kind > logv1.SetChangeKind_SET_CHANGE_KIND_DROP {
+	if isMirror {
+		s.Change = nil
+		s.Progress = nil
+		s.Healed = nil
+	}
+	if !isValidChange(s.Change) {
 		s.Change = nil
 	}
-	all := s.Progress
-	s.Progress = nil
-	for _, p := range all[:min(len(all), maxCopies)] {
-		if p.GetId() != nil && p.Percent <= 100 && !isMirror {
-			s.Progress = append(s.Progress, p)
-		}
-	}
+
+	s.Progress = slices.DeleteFunc(s.Progress[:min(len(s.Progress), replica.MaxCopies)], func(p *logv1.CopyProgress) bool {
+		_, isCondition := logv1.CopyCondition_name[int32(p.GetCondition())]
+		return p.GetId() == nil || p.Percent > 100 || !isCondition
+	})
+	s.Healed = slices.DeleteFunc(s.Healed[:min(len(s.Healed), replica.MaxCopies)], func(id *logv1.CopyID) bool { return id == nil })
 	s.Error = strings.Join(strings.Fields(strings.ToValidUTF8(s.Error[:min(len(s.Error), 300)], "?")), " ")
 }
 
+func isValidChange(c *logv1.SetChange) bool {
+	_, isKind := logv1.SetChangeKind_name[int32(c.GetKind())]
+	if !isKind || c.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_UNSPECIFIED {
+		return false
+	}
+	areDifferencesValid := len(c.Differences) <= replica.MaxExtents && !slices.Contains(c.Differences, nil)
+	return len(c.SessionKey) == ed25519.PublicKeySize && areDifferencesValid
+}
+
 const (
-	maxPacket   = 32 << 10
+	maxPacket   = 128 << 10
 	sendTimeout = 5 * time.Second
 )
 
@@ -88,7 +104,7 @@ func sendPacket(c *net.UnixConn, v any, fds ...int) error {
 
 // readCommand returns the next command with its files.
 func readCommand(c *net.UnixConn, buffer []byte) (cmd command, files []*os.File, err error) {
-	rights := make([]byte, unix.CmsgSpace(2*4))
+	rights := make([]byte, unix.CmsgSpace(3*4))
 	n, rightsLength, _, _, err := c.ReadMsgUnix(buffer, rights)
 	if err != nil || n == 0 {
 		return cmd, nil, io.EOF

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
 )
 
 // errDisk marks a failure of this host's disk.
@@ -21,22 +22,32 @@ func diskError(err error) error {
 	return fmt.Errorf("%w: %w", errDisk, err)
 }
 
-// copyFile implements replica.Mirror with two descriptors.
+// copyFile implements replica.File with descriptors.
 type copyFile struct {
 	disk, label *os.File
-	fd          int    // of disk, which is never closed
-	labelNumber uint64 // of the newest slot
-	onLabel     func()
+	saved       *os.File // the archive of saved.go; nil if the daemon has failed to open it
+	fd          int      // of disk, which is never closed
+	labelNumber uint64   // of the newest slot
+	stored      *logv1.CopyLabel
+	onLabel     func()        // follows the store of a label that is news for the cluster
 	maxSize     atomic.Uint64 // the limit of Grow
 }
 
 // openCopy returns the copy with the descriptors of a begin command, and its label.
 func openCopy(files []*os.File, onLabel func()) (*copyFile, *logv1.CopyLabel, error) {
-	if len(files) != 2 {
+	if len(files) < 2 {
 		return nil, nil, fmt.Errorf("the daemon has passed %d files instead of the disk and the label", len(files))
 	}
 	label, number, err := readSlots(files[1])
-	return &copyFile{disk: files[0], label: files[1], fd: int(files[0].Fd()), labelNumber: number, onLabel: onLabel}, label, diskError(err)
+	if err != nil {
+		return nil, nil, diskError(err)
+	}
+
+	f := &copyFile{disk: files[0], label: files[1], fd: int(files[0].Fd()), labelNumber: number, stored: label, onLabel: onLabel}
+	if len(files) > 2 {
+		f.saved = files[2]
+	}
+	return f, label, nil
 }
 
 func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
@@ -88,7 +99,11 @@ func syncFile(f *os.File) error {
 	return diskError(os.NewSyscallError("fdatasync", err))
 }
 
-func (f *copyFile) size() (uint64, error) {
+func (f *copyFile) DropCache(offset, length uint64) {
+	_ = unix.Fadvise(f.fd, int64(offset), int64(length), unix.FADV_DONTNEED) // fails only for pipes
+}
+
+func (f *copyFile) Size() (uint64, error) {
 	var st unix.Stat_t
 	err := unix.Fstat(f.fd, &st)
 	return uint64(st.Size), diskError(err)
@@ -98,13 +113,18 @@ func (f *copyFile) Grow(size uint64) error {
 	if limit := f.maxSize.Load(); size > limit {
 		return fmt.Errorf("the writer has %d bytes, and the volume only %d", size, limit)
 	}
-	if now, err := f.size(); err != nil || now >= size {
+	if now, err := f.Size(); err != nil || now >= size {
 		return err
 	}
 	return diskError(f.disk.Truncate(int64(size)))
 }
 
 func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
+	// A new label would hide that somebody has put an earlier state of the files back.
+	if _, number, err := readSlots(f.label); err == nil && number < f.labelNumber {
+		return diskError(errors.New("the label has gone back in time"))
+	}
+
 	next := f.labelNumber + 1
 	slot, err := encodeSlot(next, label)
 	if err == nil {
@@ -116,18 +136,43 @@ func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
 	if err := syncFile(f.label); err != nil {
 		return err
 	}
+
+	isNews := replica.IsNews(f.stored, label)
 	f.labelNumber = next
-	f.onLabel()
+	f.stored = label
+	if isNews {
+		f.onLabel()
+	}
 	return nil
 }
+
+// errDeleted ends a receiver. The next one opens the files that have the names now, if there are any.
+var errDeleted = diskError(errors.New("the file of the copy was deleted"))
 
 // mirrorFile is a copy whose syncs fail once it is deleted, because no promotion could open it again.
 type mirrorFile struct{ *copyFile }
 
-func (f mirrorFile) Sync() error {
+func (f mirrorFile) isDeleted() bool {
 	var st unix.Stat_t
-	if unix.Fstat(f.fd, &st) == nil && st.Nlink == 0 {
-		return diskError(errors.New("the file of the copy was deleted"))
+	return unix.Fstat(f.fd, &st) == nil && st.Nlink == 0
+}
+
+func (f mirrorFile) Sync() error {
+	if f.isDeleted() {
+		return errDeleted
 	}
 	return f.copyFile.Sync()
+}
+
+func (f mirrorFile) LoadLabel() (*logv1.CopyLabel, error) {
+	if f.isDeleted() {
+		return nil, errDeleted
+	}
+	label, number, err := readSlots(f.label)
+	if err != nil {
+		return nil, diskError(err)
+	}
+	f.stored = label
+	f.labelNumber = number
+	return label, nil
 }

@@ -100,12 +100,8 @@ func (s *session) serveRequests(d device) error {
 				break
 			}
 			later(func() {
-				data := make([]byte, q.Length)
-				if err := s.file.readAt(data, q.Offset); err != nil {
-					d.Reply(q, s.resultOf(err), nil)
-				} else {
-					d.Reply(q, nbd.OK, data)
-				}
+				data, err := s.read(q.Offset, q.Length)
+				d.Reply(q, s.resultOf(err), data)
 			})
 		default:
 			if result := s.resultOf(s.write(q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
@@ -130,6 +126,28 @@ func (s *session) awaitOpen() {
 	}
 }
 
+// read returns a range of the local file, or else of an in-sync copy. After the end of the session, it may never return.
+func (s *session) read(offset, length uint64) ([]byte, error) {
+	data := make([]byte, length)
+	err := s.file.readAt(data, offset)
+	if err == nil {
+		return data, nil
+	}
+
+	answer := make(chan []byte, 1)
+	s.with(func() {
+		if s.isOpen {
+			s.lastFetch++
+			s.fetches[s.lastFetch] = answer
+			s.writer.Fetch(s.lastFetch, offset, length)
+		}
+	})
+	if fetched := <-answer; fetched != nil {
+		return fetched, nil
+	}
+	return nil, err
+}
+
 // write performs the change of a request, if it has one. A trim writes zeros, so that the copies stay equal.
 func (s *session) write(q nbd.Request) error {
 	if q.Command == nbd.Flush || q.Length == 0 {
@@ -137,7 +155,7 @@ func (s *session) write(q nbd.Request) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for !s.isOpen || !s.writer.CanWrite() {
+	for !s.isOpen || !s.writer.CanWrite(uint64(len(q.Data))) {
 		s.changed.Wait()
 	}
 	s.hasWritten = true

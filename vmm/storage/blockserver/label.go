@@ -18,6 +18,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/replica"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -34,8 +35,6 @@ const (
 const (
 	slotBytes  = 4096
 	slotHeader = 4 + 8 + 2
-	// maxCopies bounds the lists that a block server reports.
-	maxCopies = 8
 )
 
 var be = binary.BigEndian
@@ -54,15 +53,6 @@ func encodeSlot(number uint64, label *logv1.CopyLabel) ([]byte, error) {
 
 func sealSlot(slot []byte) { be.PutUint32(slot, crc32.ChecksumIEEE(slot[4:])) }
 
-// decodeLabel decodes an untrusted label.
-func decodeLabel(data []byte) (*logv1.CopyLabel, error) {
-	label := new(logv1.CopyLabel)
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(data, label); err != nil || len(label.Members) > maxCopies {
-		return nil, errLabelDamaged
-	}
-	return label, nil
-}
-
 // readSlots returns the newest complete label of a file, and its number.
 func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error) {
 	var b [2 * slotBytes]byte
@@ -76,10 +66,13 @@ func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error)
 		n, end := be.Uint64(slot[4:]), slotHeader+int(be.Uint16(slot[12:]))
 		if be.Uint32(slot) == crc32.ChecksumIEEE(slot[4:]) && end <= slotBytes && n%2 == uint64(i) && n >= number {
 			number = n
-			label, err = decodeLabel(slot[slotHeader:end])
+			label, err = replica.DecodeLabel(slot[slotHeader:end])
 		}
 	}
-	return label, number, err
+	if err != nil {
+		return nil, 0, errLabelDamaged
+	}
+	return label, number, nil
 }
 
 // CreateLabel gives the copy in a directory a key and a label, unless it has them.
@@ -101,9 +94,9 @@ func CreateLabel(dir string, label *logv1.CopyLabel) error {
 	return durable.WriteFile(filepath.Join(dir, LabelFile), append(slot, make([]byte, slotBytes)...), 0o600)
 }
 
-// MarkChanged waits until no block server has the copy in a directory, and stores its label as not closed. The next
-// session then compares the copy with each mirror. The caller must keep the Supervisor from starting a block server.
-func MarkChanged(ctx context.Context, dir string) error {
+// MarkChanged waits until no block server has the copy in a directory, and logs its first size bytes as changed. The next
+// session then compares them with each mirror. The caller must keep the Supervisor from starting a block server.
+func MarkChanged(ctx context.Context, dir string, size uint64) error {
 	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
@@ -118,8 +111,8 @@ func MarkChanged(ctx context.Context, dir string) error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", f.Name(), err)
 	}
-	label.Closed = false
-	return (&copyFile{label: f, labelNumber: number, onLabel: func() {}}).StoreLabel(label)
+	file := &copyFile{label: f, labelNumber: number, stored: label, onLabel: func() {}}
+	return file.StoreLabel(replica.MarkChanged(label, replica.DefaultConfig(size)))
 }
 
 // HasLabel reports whether the directory of a volume has a label, even a damaged one.
@@ -134,7 +127,7 @@ func ReadLabel(dir string) (*logv1.ReplicationReport, error) {
 	defer f.Close()
 	label, _, err := readSlots(f)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one and compares the copies", f.Name(), err)
+		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one, and treats the copy as outdated", f.Name(), err)
 	}
 	key, err := readKey(dir)
 	if err != nil {

@@ -95,20 +95,22 @@ func TestFlushedWriteSurvivesPowerCut(t *testing.T) {
 	r.forEachHost(func(t *testing.T, h *host) { wantContent(t, h, "flushed") })
 }
 
-// The next session does not compare copies with closed labels, so a copy must not get its closed label back.
-func TestOpenLabelSurvivesPowerCut(t *testing.T) {
+// The next session compares only the logged regions, so a copy must not get its empty log back.
+func TestActivityLogSurvivesPowerCut(t *testing.T) {
 	r := newPoweredRig(t)
 
+	r.client.write(0, "recent")
+	r.client.flush()
 	r.powerCycle()
 
 	r.forEachHost(func(t *testing.T, h *host) {
-		if label := h.report().Label; label.Closed {
-			t.Errorf("the label is closed, although a guest was writing: %v", label)
+		if label := h.report().Label; len(label.Log.GetBitmap()) == 0 {
+			t.Errorf("the activity log is empty, although a guest was writing: %v", label)
 		}
 	})
 }
 
-// A closed label states that the copies are equal, so it also covers the writes that the guest has not flushed.
+// An empty activity log states that the copies are equal, so it also covers the writes that the guest has not flushed.
 func TestClosedCopySurvivesPowerCut(t *testing.T) {
 	r := newPoweredRig(t)
 
@@ -119,8 +121,25 @@ func TestClosedCopySurvivesPowerCut(t *testing.T) {
 
 	r.forEachHost(func(t *testing.T, h *host) {
 		wantContent(t, h, "not flushed")
-		if label := h.report().Label; !label.Closed {
-			t.Errorf("the label is not closed: %v", label)
+		if label := h.report().Label; !isSettled(label) {
+			t.Errorf("the label is not settled: %v", label)
 		}
 	})
+}
+
+// The repair has overwritten the mirror's version, so the archive has the only one.
+func TestSavedRegionSurvivesPowerCut(t *testing.T) {
+	r := newPoweredRig(t)
+	saved := filepath.Join(r.disks[1].Dir, "saved.tar")
+	check(t, durable.WriteFile(saved, nil, 0o600))
+	archive, err := openSaved(saved)
+	check(t, err)
+
+	check(t, (&copyFile{saved: archive}).Save(4096, 5, []byte("loser")))
+	check(t, archive.Close())
+	r.powerCycle()
+
+	if got := readSaved(t, saved); got["offset-4096-length-5"] != "loser" {
+		t.Errorf("the archive has %q", got)
+	}
 }

@@ -34,7 +34,8 @@ func (r *receiver) begin(cmd command, files []*os.File) error {
 	if err != nil {
 		return err
 	}
-	r.file, r.replica = file, replica.NewReceiver(mirrorFile{file}, label, replica.DefaultChunk)
+	r.file = file
+	r.replica = replica.NewReceiver(replica.DefaultConfig(0), mirrorFile{file}, label)
 	r.certificate, err = certificateOf(cmd.Key)
 	return err
 }
@@ -75,7 +76,10 @@ func (r *receiver) accept(f *os.File) {
 	r.handshakes.add(c)
 	order := r.order
 	go func() {
-		if err := r.serve(c, order); errors.Is(err, errDisk) {
+		err := r.serve(c, order)
+		if errors.Is(err, errDeleted) {
+			r.process.fail(err)
+		} else if errors.Is(err, errDisk) {
 			r.process.report(func(s *status) { s.Error = err.Error() })
 		}
 		c.Close()

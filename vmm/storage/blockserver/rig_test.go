@@ -136,6 +136,16 @@ func (h *host) report() *logv1.ReplicationReport {
 	return r
 }
 
+// isSettled reports whether the label has a checkpoint of its session, and no region that has changed since.
+func (h *host) isSettled() bool { return isSettled(h.report().Label) }
+
+func isSettled(label *logv1.CopyLabel) bool {
+	hasCheckpoint := label.Checkpoint != nil && proto.Equal(label.Checkpoint.Epoch, label.Session)
+	return hasCheckpoint && proto.Equal(label.Log.GetSince(), label.Checkpoint) && len(label.Log.Bitmap) == 0
+}
+
+func (h *host) saved() string { return filepath.Join(h.run, "saved.tar") }
+
 func (h *host) restartDaemon() {
 	if s := h.daemon.Load(); s != nil {
 		s.Close()
@@ -171,7 +181,7 @@ func newRig(t *testing.T, user *shim.User) *rig {
 		}
 	}()
 	t.Cleanup(func() { close(stop); <-stopped })
-	await(t, "the first session closes", func() bool { return r.writer.report().Label.Closed && r.mirror.report().Label.Closed })
+	await(t, "the first session closes", func() bool { return r.writer.isSettled() && r.mirror.isSettled() })
 	r.requireEqual()
 	r.takeChanges()
 	return r
@@ -190,17 +200,20 @@ func (r *rig) step() {
 		r.order, r.changes = proto.CloneOf(r.order), append(r.changes, c.Kind)
 		if r.order.Version++; c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN {
 			r.order.Epoch, r.order.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.order.Version}, c.SessionKey
+		} else if c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED {
+			r.order.Peers[0].Verification = nil
+			r.order.Peers[0].Differences = c.Differences
 		} else {
 			r.order.Peers[0].InSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
 		}
 	}
 	var wants []Want
 	if r.guest != "" || replica.NeedsSession(r.order) {
-		wants = []Want{{Volume: volume, Dir: r.writer.dir, Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, Guest: r.guest}}
+		wants = []Want{{Volume: volume, Dir: r.writer.dir, Saved: r.writer.saved(), Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, Guest: r.guest}}
 	}
 	r.writer.daemon.Load().Set(wants)
 	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
-	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}}})
+	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}}})
 }
 
 func (r *rig) isInSync() (inSync bool) {

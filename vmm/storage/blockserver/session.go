@@ -43,6 +43,9 @@ type session struct {
 	hasWritten            bool
 	syncNumber, lastFlush uint64
 	flushes               map[uint64]chan struct{}
+	lastFetch             uint64
+	fetches               map[uint64]chan []byte
+	healed                int // copies in the last report
 }
 
 // newSession returns a session that waits for its copy. hypervisor is nil without a guest.
@@ -50,6 +53,7 @@ func newSession(p *process, size uint64, hypervisor device) *session {
 	s := &session{
 		process: p, size: size, hasGuest: hypervisor != nil,
 		syncWanted: make(chan struct{}, 1), peers: map[copyKey]*peer{}, flushes: map[uint64]chan struct{}{},
+		fetches: map[uint64]chan []byte{},
 	}
 	s.changed.L = &s.mu
 	if s.hasGuest {
@@ -63,7 +67,17 @@ func (s *session) with(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
+	s.reportHealed()
 	s.changed.Broadcast()
+}
+
+func (s *session) reportHealed() {
+	if s.writer == nil || len(s.writer.Healed()) == s.healed {
+		return
+	}
+	healed := s.writer.Healed()
+	s.healed = len(healed)
+	s.process.report(func(st *status) { st.Healed = healed })
 }
 
 func (s *session) begin(_ command, files []*os.File) error {
@@ -71,7 +85,7 @@ func (s *session) begin(_ command, files []*os.File) error {
 	if err != nil {
 		return err
 	}
-	size, err := file.size()
+	size, err := file.Size()
 	if err != nil {
 		return err
 	}
@@ -89,7 +103,10 @@ func (s *session) begin(_ command, files []*os.File) error {
 	case s.size == 0:
 		s.size = size
 	}
-	s.file, s.writer = file, replica.NewWriter(replica.DefaultConfig(s.size), file, label, public, s, 0)
+	config := replica.DefaultConfig(s.size)
+	config.HasGuest = s.hasGuest
+	s.file = file
+	s.writer = replica.NewWriter(config, file, label, public, s, 0)
 	go s.syncLoop()
 	go s.tickLoop()
 	return nil
@@ -151,7 +168,8 @@ func (s *session) syncLoop() {
 
 // tickLoop gives the writer a clock that omits the stalls of this process, so that they don't count against a mirror.
 func (s *session) tickLoop() {
-	var now, progressAt time.Duration
+	var now time.Duration
+	progressAt := progressInterval // most catch-ups end before that, and need no entry in the log
 	var reported []*logv1.CopyProgress
 	for last := time.Now(); ; {
 		time.Sleep(tickInterval)
@@ -180,6 +198,11 @@ func (s *session) Open() { s.isOpen = true }
 func (s *session) Complete(id uint64) {
 	close(s.flushes[id])
 	delete(s.flushes, id)
+}
+
+func (s *session) Fetched(id uint64, data []byte) {
+	s.fetches[id] <- data
+	delete(s.fetches, id)
 }
 
 func (s *session) End(err error) {

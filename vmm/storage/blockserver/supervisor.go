@@ -43,6 +43,8 @@ type Config struct {
 type Want struct {
 	Volume string // the uid
 	Dir    string // of the copy
+	// Saved is the path of the tar archive for the versions that the copy loses. Without it, they can't be overwritten.
+	Saved string
 	// Order is the newest order for the copy, or nil for a guest that an earlier daemon has started.
 	Order *logv1.VolumeOrder
 	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the order decides the role.
@@ -196,7 +198,10 @@ func (s *Supervisor) Report(volume string, r *logv1.ReplicationReport) (message 
 				message = w.status.Error
 			}
 		case w.status.Begun && !w.status.Ended && r != nil:
-			r.Change, r.Progress = w.status.Change, w.status.Progress
+			r.InSession = true
+			r.Change = w.status.Change
+			r.Progress = w.status.Progress
+			r.Healed = w.status.Healed
 		}
 	}
 	return message

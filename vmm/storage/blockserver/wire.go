@@ -23,14 +23,14 @@ import (
 //	preamble   Marker, and the public key of the mirror; the daemon then passes the socket to that receiver
 //	TLS 1.3    each side accepts only the key in its order
 //	hello      generation u64, index u64, size u64      ◄── length u16, label
-//	messages   kind u8, offset u64, length u64, size u32, data      ◄── kind u8, differing u64
+//	messages   kind u8, offset u64, length u64, size u32, data      ◄── kind u8, differing u64, unreadable u64, size u32, data
 
 // Marker is the first byte of a stream. No TLS record or HTTP request begins with it.
 const Marker = 0xb1
 
 const (
 	// streamProtocol is negotiated with ALPN, so that a later version can change the messages.
-	streamProtocol   = "blixard-copy/1"
+	streamProtocol   = "blixard-copy/2"
 	handshakeTimeout = 5 * time.Second
 	streamBuffer     = 64 << 10
 )
@@ -87,7 +87,7 @@ func readWelcome(r io.Reader) (*logv1.CopyLabel, error) {
 	if _, err := io.ReadFull(r, data); err != nil {
 		return nil, err
 	}
-	return decodeLabel(data)
+	return replica.DecodeLabel(data)
 }
 
 const messageHeader = 21
@@ -124,13 +124,32 @@ func (r *messageReader) next() (replica.Message, error) {
 	return replica.Message{Kind: replica.Kind(b[0]), Offset: be.Uint64(b[1:]), Length: be.Uint64(b[9:]), Data: r.buffer[:size]}, err
 }
 
+const ackHeader = 21
+
 func writeAck(w io.Writer, a replica.Ack) error {
-	_, err := w.Write(be.AppendUint64(append(make([]byte, 0, 9), byte(a.Kind)), a.Differing))
+	header := append(make([]byte, 0, ackHeader), byte(a.Kind))
+	header = be.AppendUint64(header, a.Differing)
+	header = be.AppendUint64(header, a.Unreadable)
+	header = be.AppendUint32(header, uint32(len(a.Data)))
+	if _, err := w.Write(header); err != nil {
+		return err
+	}
+	_, err := w.Write(a.Data)
 	return err
 }
 
 func readAck(r io.Reader) (replica.Ack, error) {
-	var b [9]byte
-	_, err := io.ReadFull(r, b[:])
-	return replica.Ack{Kind: replica.Kind(b[0]), Differing: be.Uint64(b[1:])}, err
+	var header [ackHeader]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
+		return replica.Ack{}, err
+	}
+	ack := replica.Ack{Kind: replica.Kind(header[0]), Differing: be.Uint64(header[1:]), Unreadable: be.Uint64(header[9:])}
+
+	size := be.Uint32(header[17:])
+	if size > replica.MaxFetch {
+		return ack, replica.ErrProtocol
+	}
+	ack.Data = make([]byte, size)
+	_, err := io.ReadFull(r, ack.Data)
+	return ack, err
 }

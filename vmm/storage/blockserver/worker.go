@@ -310,6 +310,15 @@ func (w *worker) begin(c *net.UnixConn) bool {
 			return false // the previous process is ending
 		}
 	}
+	if err == nil && w.want.Saved != "" {
+		// A copy on a full disk must start too.
+		if saved, err := openSaved(w.want.Saved); err != nil {
+			w.s.cfg.Log.Warn("failed to open the archive for the saved regions of a copy", "volume", w.want.Volume, "err", err)
+		} else {
+			defer saved.Close()
+			fds = append(fds, int(saved.Fd()))
+		}
+	}
 	if err == nil && w.want.isMirror() {
 		cmd.Key, err = readKey(w.want.Dir)
 	}

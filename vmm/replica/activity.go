@@ -1,0 +1,88 @@
+package replica
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	// maxRegions keeps the activity log so small that it is a part of the label, and is replaced atomically with it.
+	maxRegions = 2048 * 8
+	// maxRegionBytes is far more than the largest volume needs, and keeps offsets from overflowing.
+	maxRegionBytes = 1 << 40
+)
+
+func isValidLog(log *logv1.ActivityLog) bool {
+	if log.GetRegionBytes() == 0 {
+		return len(log.GetBitmap()) == 0
+	}
+	return log.RegionBytes <= maxRegionBytes && len(log.Bitmap)*8 <= maxRegions
+}
+
+func hasRegion(bitmap []byte, i uint64) bool {
+	return i/8 < uint64(len(bitmap)) && bitmap[i/8]>>(i%8)&1 != 0
+}
+
+func addRegion(bitmap []byte, i uint64) []byte {
+	for uint64(len(bitmap)) <= i/8 {
+		bitmap = append(bitmap, 0)
+	}
+	bitmap[i/8] |= 1 << (i % 8)
+	return bitmap
+}
+
+// isLogged reports whether a log, which may be nil, has all regions of a range.
+func isLogged(log *logv1.ActivityLog, offset, length uint64) bool {
+	region := log.GetRegionBytes()
+	if region == 0 {
+		return length == 0
+	}
+	for i := offset / region; i*region < offset+length; i++ {
+		if !hasRegion(log.Bitmap, i) {
+			return false
+		}
+	}
+	return true
+}
+
+// withRange returns a log that also has a range. region is the size of the regions if the log, which may be nil, has none.
+func withRange(log *logv1.ActivityLog, offset, length, region uint64) *logv1.ActivityLog {
+	next := &logv1.ActivityLog{RegionBytes: region}
+	proto.Merge(next, log)
+	for offset+length > maxRegions*next.RegionBytes {
+		doubleRegions(next)
+	}
+
+	for i := offset / next.RegionBytes; i*next.RegionBytes < offset+length; i++ {
+		next.Bitmap = addRegion(next.Bitmap, i)
+	}
+	return next
+}
+
+// doubleRegions merges each pair of neighbouring regions.
+func doubleRegions(log *logv1.ActivityLog) {
+	var merged []byte
+	for i := range uint64(len(log.Bitmap)) * 8 {
+		if hasRegion(log.Bitmap, i) {
+			merged = addRegion(merged, i/2)
+		}
+	}
+	log.Bitmap = merged
+	log.RegionBytes *= 2
+}
+
+func isEmptyLog(log *logv1.ActivityLog) bool {
+	return !slices.ContainsFunc(log.GetBitmap(), func(b byte) bool { return b != 0 })
+}
+
+// addLogged adds the regions of a log to a set of chunks.
+func (s *chunkSet) addLogged(log *logv1.ActivityLog) {
+	for i := range uint64(len(log.GetBitmap())) * 8 {
+		if hasRegion(log.Bitmap, i) {
+			s.add(i*log.RegionBytes, log.RegionBytes)
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package replica
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Unconnected returns the mirrors that the caller should connect to.
+func (w *Writer) Unconnected() (peers []*logv1.CopyPeer) {
+	for _, l := range w.links {
+		if w.needsStream(l) {
+			peers = append(peers, l.peer)
+		}
+	}
+	return peers
+}
+
+func (w *Writer) needsStream(l *link) bool {
+	isActive := w.phase >= reconciling && w.phase <= closing
+	return isActive && !l.up && !l.peer.Retiring && l.newer == nil
+}
+
+// Connected begins a stream to a mirror, with the result of Receiver.Accept. The label is untrusted, but has passed
+// DecodeLabel. If the result is false, the caller closes the connection.
+func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
+	l := w.linkTo(id)
+	if l == nil || !w.needsStream(l) {
+		return false
+	}
+	defer w.step()
+	if !w.isAsLeft(l, has) && !w.adopt(l, has) {
+		return false
+	}
+
+	l.up = true
+	l.wasWhole = !l.counted && !has.Partial
+	if l.counted {
+		w.send(l, Message{Kind: Adopt}, sent{})
+	} else {
+		w.send(l, Message{Kind: AdoptPartial}, sent{})
+	}
+	return true
+}
+
+// isAsLeft reports whether a mirror is as the last stream of this session has left it, so that the bitmaps are right.
+func (w *Writer) isAsLeft(l *link, has *logv1.CopyLabel) bool {
+	return l.adopted && w.isOfSession(has) && has.Mark >= l.mark
+}
+
+func (w *Writer) isOfSession(has *logv1.CopyLabel) bool {
+	return CompareEpochs(has.Session, w.order.Epoch) == 0
+}
+
+// adopt finds the chunks in which a mirror may differ, from its label. The result is false if the mirror must not be
+// changed now: it is newer than the writer, or it must leave the set first.
+func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
+	l.adopted = false
+	l.checkpoint = nil
+	if w.isNewer(l, has) {
+		l.newer = has.Confirmed
+		return false
+	}
+
+	areLogsComplete := w.areLogsComplete(l, has)
+	l.unknown.clear()
+	if areLogsComplete {
+		l.unknown.addLogged(w.label.Log)
+		l.unknown.addLogged(has.Log)
+	} else {
+		l.unknown.add(0, w.config.Size)
+	}
+
+	// After a crash, a mirror in the set differs only by writes that no guest was told are durable. Either version of
+	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
+	hasConfirmedWrites := !has.Partial && !isBefore(has.Checkpoint, w.label.Confirmed)
+	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
+	mayStay := !w.hasOpened && hasConfirmedWrites && isQuick
+	if l.counted && !mayStay {
+		l.drop()
+		return false
+	}
+
+	l.adopted = true
+	l.mark = 0
+	if w.isOfSession(has) {
+		l.mark = has.Mark
+	}
+	// A mirror that has never been complete has nothing that is worth saving.
+	l.isInDoubt = !areLogsComplete && has.Checkpoint != nil
+	l.resetProgress(w.now)
+	return true
+}
+
+// isNewer reports whether a mirror has confirmed a checkpoint that the writer's history lacks. Then the writer's file,
+// or that of an earlier writer, has gone back in time.
+func (w *Writer) isNewer(l *link, has *logv1.CopyLabel) bool {
+	// A user has given up such writes, or this session has examined the mirror before.
+	if l.peer.Superseded || CompareEpochs(has.Confirmed.GetEpoch(), w.order.Epoch) >= 0 || w.isOfSession(has) {
+		return false
+	}
+	// The writer's checkpoints have grown since the mirror left, and would hide the gap.
+	if !l.peer.InSync && l.peer.LeftAt != nil {
+		return isBefore(l.peer.LeftAt, has.Confirmed)
+	}
+	return isBefore(w.base, has.Confirmed)
+}
+
+// areLogsComplete reports whether the activity logs of the writer and of a mirror have all writes that only one of them has.
+func (w *Writer) areLogsComplete(l *link, has *logv1.CopyLabel) bool {
+	own, other := w.label.Log.GetSince(), has.Log.GetSince()
+	if l.peer.Superseded || own == nil || other == nil {
+		return false
+	}
+	return !isBefore(has.Checkpoint, own) && !isBefore(w.label.Checkpoint, other)
+}

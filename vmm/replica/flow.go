@@ -1,0 +1,112 @@
+package replica
+
+// A flush waits until a mirror has synced all that was sent before it. So the writer keeps that amount below what the
+// mirror has synced in the last three quarters of a second. The limit grows with each answer of a fast mirror, as in
+// TCP's slow start, and falls when the mirror slows down or the guest pauses. A slow but steady mirror therefore
+// slows the guest, and answers each flush within Timeout.
+
+const (
+	// messageCost is added to the size of each message, so that the limits in bytes also bound their number.
+	messageCost = 32
+	// meterInterval is the length of each of the two intervals of a meter.
+	meterInterval = Timeout / 8
+	// maxFlushes bounds the syncs that a mirror may have to do before it answers the next flush.
+	maxFlushes = 3
+)
+
+// load is an amount of work for a mirror's disk, in bytes.
+type load struct{ guest, background uint64 }
+
+func (a load) total() uint64 { return a.guest + a.background }
+
+// meter counts the bytes that a mirror has synced in the present interval and the one before.
+type meter struct {
+	present, previous uint64
+	since             int64 // the start of the present interval
+}
+
+func (m *meter) advance(now int64) {
+	switch age := now - m.since; {
+	case age >= 2*meterInterval:
+		*m = meter{since: now}
+	case age >= meterInterval:
+		*m = meter{previous: m.present, since: m.since + meterInterval}
+	}
+}
+
+// flow is the part of a stream that limits what is sent.
+type flow struct {
+	backlog    uint64 // bytes of the unanswered messages
+	unsynced   load   // no answered flush covers this
+	sinceFlush load   // no sent flush covers this
+	meter      meter
+}
+
+func (f *flow) noteSent(s sent, chunk uint64) {
+	f.backlog += s.bytes
+
+	switch s.kind {
+	case Write, Replace, Repair:
+		cost := max(s.bytes, min(s.length, chunk)) // zeros have no data, but take time too
+		if s.origin == fromGuest {
+			f.unsynced.guest += cost
+			f.sinceFlush.guest += cost
+		} else {
+			f.unsynced.background += cost
+			f.sinceFlush.background += cost
+		}
+	case Check:
+		f.unsynced.background += s.bytes
+		f.sinceFlush.background += s.bytes
+	case Flush, FlushWhole:
+		f.sinceFlush = load{}
+	}
+}
+
+func (f *flow) noteSynced(covered load) {
+	f.unsynced.guest -= covered.guest
+	f.unsynced.background -= covered.background
+	f.meter.present += covered.total()
+}
+
+// limit returns how many bytes a mirror may have unsynced.
+func (w *Writer) limit(l *link) uint64 {
+	return min(max(l.meter.present+l.meter.previous, w.config.MinUnsynced), w.config.MaxUnsynced)
+}
+
+// flushThreshold returns the load for which a mirror gets a flush that nobody has asked for.
+func (w *Writer) flushThreshold(l *link) uint64 { return max(w.limit(l)/8, 1) }
+
+// hasRoom reports whether a mirror can take a guest's write with length bytes of data now.
+func (w *Writer) hasRoom(l *link, length uint64) bool {
+	if l.backlog > w.config.Backlog {
+		return false
+	}
+	// So little would cause no flush, and the write would wait for ever. A catch-up can't starve the guest either.
+	if l.unsynced.guest < w.flushThreshold(l) {
+		return true
+	}
+	return l.unsynced.total()+length <= w.limit(l)
+}
+
+// hasBackgroundRoom reports whether a catch-up or a repair may send more. Half of the limit is kept for the guest.
+func (w *Writer) hasBackgroundRoom(l *link) bool { return l.unsynced.background <= w.limit(l)/2 }
+
+// dataRun returns the most chunks of data for one message of a catch-up or a repair.
+func (w *Writer) dataRun(l *link) uint64 {
+	return min(max(w.limit(l)/4/w.config.Chunk, 1), w.config.Run)
+}
+
+// isLagging reports whether a mirror has left a message unanswered for longer than Timeout.
+func (w *Writer) isLagging(l *link) bool {
+	return l.awaitsAnswer() && w.now-l.unanswered[0].at > Timeout
+}
+
+// getsWrites reports whether the guest's writes go into the stream to a mirror, and so may have to wait for it.
+// Otherwise the catch-up sends them later.
+func (w *Writer) getsWrites(l *link) bool {
+	if !l.up || l.isSpared() {
+		return false
+	}
+	return l.counted || (!l.peer.Queued && !w.isLagging(l))
+}

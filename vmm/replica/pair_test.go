@@ -1,0 +1,343 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const tick = second / 10
+
+var (
+	errBadBlock = errors.New("input/output error")
+	errCrash    = errors.New("the power was cut")
+)
+
+// memoryCopy fails to read the byte '!'.
+type memoryCopy struct {
+	data          []byte
+	label         *logv1.CopyLabel
+	saved         []string // "OFFSET:DATA"
+	read, written int      // bytes
+}
+
+func (c *memoryCopy) Size() (uint64, error) { return uint64(len(c.data)), nil }
+
+func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
+	data := c.data[offset:][:length]
+	if bytes.ContainsRune(data, '!') {
+		return nil, errBadBlock
+	}
+	c.read += len(data)
+	return bytes.Clone(data), nil
+}
+
+func (c *memoryCopy) Write(offset, length uint64, data []byte) error {
+	if data == nil {
+		data = make([]byte, length)
+	}
+	c.written += copy(c.data[offset:], data)
+	return nil
+}
+
+func (c *memoryCopy) Save(offset, _ uint64, data []byte) error {
+	c.saved = append(c.saved, fmt.Sprintf("%d:%s", offset, data))
+	return nil
+}
+
+func (c *memoryCopy) Grow(size uint64) error {
+	c.data = append(c.data, make([]byte, max(int(size)-len(c.data), 0))...)
+	return nil
+}
+
+func (c *memoryCopy) StoreLabel(l *logv1.CopyLabel) error  { c.label = l; return nil }
+func (c *memoryCopy) LoadLabel() (*logv1.CopyLabel, error) { return c.label, nil }
+func (*memoryCopy) Sync() error                            { return nil }
+func (*memoryCopy) DropCache(uint64, uint64)               {}
+
+// snapshot returns a function that puts the present file and label back.
+func (c *memoryCopy) snapshot() (putBack func()) {
+	data, label := bytes.Clone(c.data), c.label
+	return func() {
+		c.data = bytes.Clone(data)
+		c.label = label
+	}
+}
+
+// pair is a writer, one mirror, and a cluster that accepts each proposal at once. It implements Effects.
+type pair struct {
+	t           *testing.T
+	config      Config
+	own, mirror *memoryCopy
+	order       *logv1.ReplicationOrder
+	peer        *logv1.CopyPeer
+	changes     []string // the kinds of the accepted proposals
+	now         int64
+
+	// The mirror handles so many bytes a second, if speed is not 0. Each message takes at least messageTime.
+	speed, messageTime int64
+	busyUntil          int64
+	isCut              bool
+
+	writer   *Writer
+	stream   *Stream
+	queue    []Message
+	syncs    []uint64
+	proposal *logv1.SetChange
+	isOpen   bool
+	isEnded  bool
+	err      error
+	flushes  uint64 // completed
+	fetched  []byte
+}
+
+// smallConfig has blocks of 1 byte, chunks of 2 and regions of 4.
+var smallConfig = Config{Block: 1, Chunk: 2, Region: 4, Run: 2, Window: 2, Backlog: 1e6, MinUnsynced: 1e6, MaxUnsynced: 1e6, MaxReconciled: 1e6, HasGuest: true}
+
+// newPair returns two in-sync copies with some content, after the clean end of a session.
+func newPair(t *testing.T, config Config, content string) *pair {
+	config.Size = uint64(len(content))
+	p := &pair{
+		t:      t,
+		config: config,
+		own:    &memoryCopy{data: []byte(content), label: &logv1.CopyLabel{}},
+		mirror: &memoryCopy{label: &logv1.CopyLabel{Partial: true}},
+		peer:   &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}},
+	}
+	p.order = &logv1.ReplicationOrder{Writer: true, Id: &logv1.CopyID{NodeId: 1}, Peers: []*logv1.CopyPeer{p.peer}, CatchUpBytesPerSecond: 1 << 30}
+
+	p.start()
+	p.awaitInSync()
+	p.stop()
+	p.forgetCounts()
+	return p
+}
+
+func (p *pair) forgetCounts() {
+	p.changes = nil
+	for _, c := range []*memoryCopy{p.own, p.mirror} {
+		c.read = 0
+		c.written = 0
+	}
+}
+
+func (p *pair) Send(_ *logv1.CopyID, m Message) {
+	if len(p.queue) == 0 {
+		p.busyUntil = max(p.busyUntil, p.now)
+	}
+	p.queue = append(p.queue, m)
+}
+
+func (p *pair) HangUp(*logv1.CopyID)          { p.queue = nil }
+func (p *pair) Sync(number uint64)            { p.syncs = append(p.syncs, number) }
+func (p *pair) Propose(c *logv1.SetChange)    { p.proposal = c }
+func (p *pair) Open()                         { p.isOpen = true }
+func (p *pair) Complete(id uint64)            { p.flushes = id }
+func (p *pair) Fetched(_ uint64, data []byte) { p.fetched = data }
+
+func (p *pair) End(err error) {
+	p.isEnded = true
+	p.err = err
+}
+
+// start begins a session, and returns when it has opened or ended.
+func (p *pair) start() {
+	p.t.Helper()
+	p.isOpen = false
+	p.isEnded = false
+	p.syncs = nil
+	p.writer = NewWriter(p.config, p.own, p.own.label, fmt.Append(nil, "key ", p.order.Version), p, p.now)
+	p.reorder()
+	p.await("the start", func() bool { return p.isOpen || p.isEnded })
+}
+
+func (p *pair) stop() {
+	p.t.Helper()
+	p.writer.Close()
+	p.await("the end", func() bool { return p.isEnded })
+	if p.err != nil {
+		p.t.Fatalf("the session has ended with %v", p.err)
+	}
+}
+
+func (p *pair) crash() { p.writer.Fail(errCrash) }
+
+// promote swaps the roles of the copies.
+func (p *pair) promote() { p.own, p.mirror = p.mirror, p.own }
+
+func (p *pair) reorder() {
+	p.order.Version++
+	p.writer.Update(proto.CloneOf(p.order))
+}
+
+// decide is what the cluster does with a proposal. It never learns a confirmed checkpoint from the writer, so that
+// the mirror is the only witness.
+func (p *pair) decide(c *logv1.SetChange) {
+	p.changes = append(p.changes, strings.TrimPrefix(c.Kind.String(), "SET_CHANGE_KIND_"))
+	switch c.Kind {
+	case logv1.SetChangeKind_SET_CHANGE_KIND_OPEN:
+		p.order.Epoch = &logv1.Incarnation{Index: p.order.Version}
+		p.order.SessionKey = c.SessionKey
+	case logv1.SetChangeKind_SET_CHANGE_KIND_ADD:
+		p.peer.InSync = true
+	case logv1.SetChangeKind_SET_CHANGE_KIND_DROP:
+		p.peer.InSync = false
+		p.peer.LeftAt = c.Checkpoint
+	case logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED:
+		p.peer.Verification = nil
+		p.peer.Differences = c.Differences
+	case logv1.SetChangeKind_SET_CHANGE_KIND_NEWER:
+		if p.peer.InSync {
+			p.order.Confirmed = c.Confirmed
+		} else {
+			p.order.Peers = nil
+		}
+	}
+	p.reorder()
+}
+
+// deliver passes all that is due at the present time.
+func (p *pair) deliver() {
+	if !p.isCut && len(p.writer.Unconnected()) > 0 {
+		stream, label, err := NewReceiver(p.config, p.mirror, p.mirror.label).Accept(p.writer.Epoch(), p.config.Size)
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		p.stream = stream
+		p.writer.Connected(p.peer.Id, label)
+	}
+
+	for !p.isEnded {
+		switch {
+		case len(p.syncs) > 0:
+			number := p.syncs[0]
+			p.syncs = p.syncs[1:]
+			p.writer.Synced(number)
+		case p.proposal != nil:
+			p.decide(p.proposal)
+		case len(p.queue) > 0 && !p.isCut && p.doneAt(p.queue[0]) <= p.now:
+			p.handleNext()
+		default:
+			return
+		}
+	}
+}
+
+func (p *pair) doneAt(m Message) int64 {
+	if p.speed == 0 {
+		return p.busyUntil + p.messageTime
+	}
+	return p.busyUntil + max(p.messageTime, int64(len(m.Data))*second/p.speed)
+}
+
+func (p *pair) handleNext() {
+	m := p.queue[0]
+	p.queue = p.queue[1:]
+	p.busyUntil = p.doneAt(m)
+
+	ack, err := p.stream.Handle(m)
+	if err != nil {
+		p.writer.Disconnected(p.peer.Id)
+		return
+	}
+	p.writer.Acked(p.peer.Id, ack)
+}
+
+func (p *pair) step() {
+	p.now += tick
+	p.writer.Tick(p.now)
+	p.deliver()
+}
+
+func (p *pair) run(duration int64) {
+	for end := p.now + duration; p.now < end; {
+		p.step()
+	}
+}
+
+// await lets simulated time pass until a condition holds, and returns how much.
+func (p *pair) await(what string, isDone func() bool) int64 {
+	p.t.Helper()
+	start := p.now
+	for p.deliver(); !isDone(); p.step() {
+		if p.now-start > 600*second {
+			p.t.Fatalf("timeout: %s; the proposals were %v, and the session's error is %v", what, p.changes, p.err)
+		}
+	}
+	return p.now - start
+}
+
+func (p *pair) awaitInSync() {
+	p.t.Helper()
+	p.await("the mirror joins the set", func() bool { return p.peer.InSync })
+}
+
+// write returns how long the guest has waited.
+func (p *pair) write(offset int, text string) int64 {
+	p.t.Helper()
+	waited := p.await("room for a write", func() bool { return p.writer.CanWrite(uint64(len(text))) })
+	if err := p.writer.Write(uint64(offset), uint64(len(text)), []byte(text)); err != nil {
+		p.t.Fatal(err)
+	}
+	return waited
+}
+
+// flush returns how long the guest has waited.
+func (p *pair) flush() int64 {
+	p.t.Helper()
+	id := p.flushes + 1
+	p.writer.Flush(id)
+	return p.await("a flush", func() bool { return p.flushes == id })
+}
+
+func (p *pair) verify(resolution logv1.Resolution) {
+	p.peer.Verification = &logv1.Verification{Id: p.order.Version, Extents: p.peer.Differences, Resolution: resolution}
+	p.reorder()
+}
+
+func (p *pair) awaitVerified() {
+	p.t.Helper()
+	p.await("the result of the verification", func() bool { return p.peer.Verification == nil })
+}
+
+func (p *pair) condition() logv1.CopyCondition {
+	for _, progress := range p.writer.Progress() {
+		return progress.Condition
+	}
+	return logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED
+}
+
+func (p *pair) wantContent(own, mirror string) {
+	p.t.Helper()
+	if string(p.own.data) != own || string(p.mirror.data) != mirror {
+		p.t.Errorf("the writer has %q and the mirror %q, want %q and %q", p.own.data, p.mirror.data, own, mirror)
+	}
+}
+
+func (p *pair) wantChanges(kinds ...string) {
+	p.t.Helper()
+	if !slices.Equal(p.changes, kinds) {
+		p.t.Errorf("the session has proposed %v, want %v", p.changes, kinds)
+	}
+}
+
+func (p *pair) wantSaved(c *memoryCopy, want ...string) {
+	p.t.Helper()
+	if !slices.Equal(c.saved, want) {
+		p.t.Errorf("the copy has saved %q, want %q", c.saved, want)
+	}
+}
+
+func (p *pair) wantEnd(err error) {
+	p.t.Helper()
+	if !p.isEnded || !errors.Is(p.err, err) {
+		p.t.Errorf("the session has ended: %t, with %v; want %v", p.isEnded, p.err, err)
+	}
+}

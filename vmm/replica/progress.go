@@ -1,0 +1,89 @@
+package replica
+
+import (
+	"math"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// progress is the part of a link that shows whether a catch-up will end.
+type progress struct {
+	// leastWork is the lowest result of link.work so far, and advancedAt its time. An answer alone is no progress,
+	// because the guest may write faster, and a broken stream may undo it.
+	leastWork    uint64
+	advancedAt   int64
+	blockedSince int64 // the time at which link.blocked has got its first chunk
+}
+
+// work returns a measure of what a mirror lacks. A comparison lowers it, even if the chunk must then be sent.
+func (l *link) work() uint64 { return l.dirty.count + 2*(l.unknown.count+l.blocked.count) }
+
+func (l *link) resetProgress(now int64) {
+	l.leastWork = math.MaxUint64
+	l.advancedAt = now
+}
+
+func (l *link) noteProgress(now int64) {
+	if l.work() < l.leastWork {
+		l.leastWork = l.work()
+		l.advancedAt = now
+	}
+}
+
+// watchProgress follows each tick.
+func (w *Writer) watchProgress(l *link) {
+	if l.up && l.peer.Queued {
+		l.resetProgress(w.now)
+	}
+	// The writes during a long absence must not count against the mirror when it is back.
+	if !l.up && w.now-l.silentSince > stallTime {
+		l.leastWork = math.MaxUint64
+	}
+	// The guest may have overwritten an unreadable block, or another copy may have become a source.
+	if w.now-l.blockedSince > stallTime {
+		l.blocked.moveTo(&l.unknown)
+	}
+}
+
+// Progress returns what the cluster should know about the mirrors: why they are not in the set, and how far their
+// catch-ups and verifications are.
+func (w *Writer) Progress() (list []*logv1.CopyProgress) {
+	for _, l := range w.links {
+		p := &logv1.CopyProgress{Id: l.peer.Id, Condition: w.condition(l)}
+		if l.scrub != nil {
+			p.Percent = l.scrub.percent()
+		} else if !l.peer.InSync {
+			p.Percent = w.percent(l)
+		}
+
+		if l.scrub != nil || p.Condition != logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+// percent returns how much of the volume a mirror is known to have, rounded down.
+func (w *Writer) percent(l *link) uint32 {
+	size := w.config.Size
+	missing := min(l.dirty.bytes()+l.unknown.bytes()+l.blocked.bytes(), size)
+	return uint32((size - missing) * 100 / max(size, 1))
+}
+
+func (w *Writer) condition(l *link) logv1.CopyCondition {
+	isStalled := !l.counted && w.now-l.advancedAt > stallTime
+	isSilent := !l.up || (l.awaitsAnswer() && w.now-l.silentSince > Timeout)
+	switch {
+	case l.peer.Retiring || l.newer != nil:
+		return logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED
+	case l.up && !l.counted && !l.blocked.isEmpty():
+		return logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+	case isStalled && isSilent:
+		return logv1.CopyCondition_COPY_CONDITION_UNREACHABLE
+	case isStalled || l.strikes >= maxStrikes:
+		return logv1.CopyCondition_COPY_CONDITION_TOO_SLOW
+	case l.up && !l.peer.InSync:
+		return logv1.CopyCondition_COPY_CONDITION_CATCHING_UP
+	}
+	return logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED
+}

@@ -1,0 +1,76 @@
+package storage
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// Before a block server overwrites a range that may be the only good version, it appends the range to an archive:
+//
+//	STATE/saved/<uid>.tar
+//
+// The archive outlives the copy. Unless it is empty, it is a left-behind disk with the id <uid>.saved.
+
+const (
+	savedExtension = ".tar"
+	savedIDSuffix  = ".saved"
+)
+
+func (v *Volumes) savedDir() string { return filepath.Join(filepath.Dir(v.root), "saved") }
+
+func (v *Volumes) savedPath(uid string) string {
+	return filepath.Join(v.savedDir(), uid+savedExtension)
+}
+
+// listSaved returns the archives that are not empty.
+func (v *Volumes) listSaved() (list []*logv1.LeftDisk) {
+	entries, _ := os.ReadDir(v.savedDir()) // the directory exists only after the first copy
+	for _, e := range entries {
+		uid, isArchive := strings.CutSuffix(e.Name(), savedExtension)
+		info, err := e.Info()
+		if !isArchive || err != nil || info.Size() == 0 {
+			continue
+		}
+
+		record, _ := v.readRecord(uid) // without the copy, the id has to do
+		path := v.savedPath(uid)
+		list = append(list, &logv1.LeftDisk{
+			Id:        uid + savedIDSuffix,
+			Disk:      strings.ToValidUTF8(record.Name, "?"),
+			Reason:    "a tar archive with the regions of this copy that another copy's version has replaced",
+			Path:      path,
+			SizeBytes: uint64(hostfs.Usage(path)),
+			LeftTime:  modTime(path),
+		})
+	}
+	return list
+}
+
+// isSaved reports whether a left-behind disk is an archive of saved regions.
+func (v *Volumes) isSaved(d *logv1.LeftDisk) bool { return filepath.Dir(d.Path) == v.savedDir() }
+
+// deleteSaved deletes the content of an archive. The file stays while its copy does, because a block server may have it open.
+func (v *Volumes) deleteSaved(d *logv1.LeftDisk) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.exists(strings.TrimSuffix(d.Id, savedIDSuffix)) {
+		return os.Truncate(d.Path, 0)
+	}
+	return os.Remove(d.Path)
+}
+
+// removeEmptySaved removes the archive of a deleted copy, if nothing was saved.
+func (v *Volumes) removeEmptySaved(uid string) {
+	info, err := os.Lstat(v.savedPath(uid))
+	if err == nil && info.Size() == 0 {
+		err = os.Remove(v.savedPath(uid))
+	}
+	if !errors.Is(err, os.ErrNotExist) {
+		warnIfError(v.log, "failed to remove the empty archive of a deleted copy", err)
+	}
+}

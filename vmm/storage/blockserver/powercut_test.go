@@ -14,6 +14,7 @@ import (
 // poweredRig is a rig with a guest, whose hosts each have a disk that can lose its power.
 type poweredRig struct {
 	*rig
+	t      *testing.T
 	client *guest
 	disks  []*testtier.Disk
 }
@@ -21,7 +22,7 @@ type poweredRig struct {
 // newPoweredRig returns a rig whose guest has a session with the mirror in sync.
 func newPoweredRig(t *testing.T) *poweredRig {
 	// The disks come first, so that they are unmounted after the block servers have ended.
-	r := &poweredRig{disks: []*testtier.Disk{testtier.NewDisk(t), testtier.NewDisk(t)}}
+	r := &poweredRig{t: t, disks: []*testtier.Disk{testtier.NewDisk(t), testtier.NewDisk(t)}}
 	r.rig = newRig(t, testUser())
 	r.with(func() {
 		r.writer.moveTo(r.disks[0])

@@ -43,18 +43,19 @@ const (
 
 // rig has two hosts with real processes, and a stub of the cluster that accepts each proposal.
 type rig struct {
-	t              *testing.T
+	t              testing.TB
 	writer, mirror *host
 
 	mu       sync.Mutex
 	order    *logv1.ReplicationOrder // the writer's
+	mib      uint64
 	guest    string
 	noQuorum bool
 	changes  []logv1.SetChangeKind
 }
 
 type host struct {
-	t        *testing.T
+	t        testing.TB
 	dir, run string
 	user     *shim.User
 	port     net.Listener
@@ -68,7 +69,7 @@ func check(t testing.TB, err error) {
 	}
 }
 
-func await(t *testing.T, what string, isDone func() bool) {
+func await(t testing.TB, what string, isDone func() bool) {
 	t.Helper()
 	for end := time.Now().Add(patience); !isDone(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -92,7 +93,7 @@ func sameUser() *shim.User {
 	return &shim.User{}
 }
 
-func newHost(t *testing.T, user *shim.User, label *logv1.CopyLabel) *host {
+func newHost(t testing.TB, user *shim.User, label *logv1.CopyLabel) *host {
 	run, err := os.MkdirTemp("", "b") // a short path
 	check(t, err)
 	h := &host{t: t, dir: t.TempDir(), run: run, user: user}
@@ -161,8 +162,8 @@ func (h *host) crash() {
 }
 
 // newRig returns a rig whose mirror has joined the set through a session without a guest.
-func newRig(t *testing.T, user *shim.User) *rig {
-	r := &rig{t: t, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
+func newRig(t testing.TB, user *shim.User) *rig {
+	r := &rig{t: t, mib: sizeMiB, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
 	check(t, os.WriteFile(r.writer.disk(), append(bytes.Repeat([]byte("old!"), 1<<18), make([]byte, (sizeMiB-1)<<20)...), 0o600))
 	r.order = &logv1.ReplicationOrder{
 		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
@@ -209,11 +210,11 @@ func (r *rig) step() {
 	}
 	var wants []Want
 	if r.guest != "" || replica.NeedsSession(r.order) {
-		wants = []Want{{Volume: volume, Dir: r.writer.dir, Saved: r.writer.saved(), Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, Guest: r.guest}}
+		wants = []Want{{Volume: volume, Dir: r.writer.dir, Saved: r.writer.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, Replication: r.order}, Guest: r.guest}}
 	}
 	r.writer.daemon.Load().Set(wants)
 	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
-	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}}})
+	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, Copy: 7, Replication: mirrors}}})
 }
 
 func (r *rig) isInSync() (inSync bool) {
@@ -235,7 +236,7 @@ func (r *rig) requireEqual() {
 
 // guest is an NBD client with its block server.
 type guest struct {
-	t      *testing.T
+	t      testing.TB
 	name   string
 	conn   net.Conn
 	server *exec.Cmd
@@ -245,7 +246,7 @@ type guest struct {
 func (r *rig) startServer(isFile bool) (g *guest, path string) {
 	g, path = &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
-	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, sizeMiB << 20, r.writer.user}))
+	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user}))
 	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Beside[0]}
 	if g.server.Stderr = os.Stderr; steps.PrivateMounts {
 		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}

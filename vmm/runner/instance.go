@@ -55,6 +55,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		Instance: a.Instance, Host: a.Host, Page: v.rec.Lease.Page,
 		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Console: c.Output, Logs: c.Logs,
 		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup, Inherit: c.Inherit,
+		Locks: v.dirsToLock(),
 	})
 	if err == nil {
 		v.attachShim(s)

@@ -35,6 +35,9 @@ type Start struct {
 	Logs []Log `json:"logs,omitempty"`
 	// Inherit is a file that the program gets for reading, as the descriptor InheritedFD.
 	Inherit File `json:"inherit,omitzero"`
+	// Locks are directories with disks that the program writes. The shim locks them like its own directory, and the
+	// program inherits the locks. The start fails if another process holds one.
+	Locks []string `json:"locks,omitempty"`
 	// PIDNamespace makes the kernel kill all children of the program when the shim ends. The start
 	// fails if no namespace can be created.
 	PIDNamespace bool `json:"pidNamespace,omitempty"`
@@ -194,6 +197,11 @@ func (s Start) Validate() error {
 	} {
 		if f.path != "" && !goodPath(f.path) {
 			return bad(fmt.Sprintf("%s must be an absolute path of at most %d bytes", f.name, maxPath))
+		}
+	}
+	for _, dir := range s.Locks {
+		if !goodPath(dir) {
+			return bad(fmt.Sprintf("locks must be absolute paths of at most %d bytes", maxPath))
 		}
 	}
 	if s.Console != (Log{}) && (s.Console.Pipe+s.Console.Socket != "" || s.Console.validate() != nil) {

@@ -359,6 +359,9 @@ func (v *Volumes) startConversion(r volumeRecord) error {
 	if err := cmp.Or(v.ctx.Err(), v.conversionErrors[r.UID]); err != nil {
 		return err
 	}
+	if err := v.checkNoHypervisor(r.UID); err != nil {
+		return err
+	}
 	done := make(chan struct{})
 	v.busy[r.UID], v.conversions[r.UID] = "the volume is being converted to raw", done
 	go func() {

@@ -93,6 +93,9 @@ func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) error {
 		case !replica.MayReplace(o.Replication):
 			return fmt.Errorf("the other copies of the disk %s have not left its set, which requires a quorum of the servers", m.Disk)
 		}
+		if err := v.checkUnused(o.Uid); err != nil {
+			return fmt.Errorf("the disk %s: %w", m.Disk, err)
+		}
 		if err := v.ensure(o); err != nil {
 			return err
 		}

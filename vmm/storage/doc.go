@@ -14,6 +14,8 @@
 //
 // A volume can be one of several copies. Package blockserver then writes it: see copies.go.
 //
+// Each process that writes a disk holds a lock, which all other changes respect: see lock.go.
+//
 // The package has no notion of a running VM. The runner acquires volumes before a start, and releases
 // them after the exit.
 package storage

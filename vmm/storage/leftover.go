@@ -257,11 +257,27 @@ func (l *Leftovers) find(id string) (*logv1.LeftDisk, string, error) {
 	return nil, "", fmt.Errorf("%w: this host has no left-behind disk with the id %.80q", ErrLeftover, id)
 }
 
+// findUnused is like find, and fails if any process has locked the disk.
+func (l *Leftovers) findUnused(id string) (*logv1.LeftDisk, string, error) {
+	d, dir, err := l.find(id)
+	if err != nil {
+		return nil, "", err
+	}
+
+	if err := CheckDirUnlocked(dir); err != nil {
+		return nil, "", err
+	}
+	if err := CheckDisksUnlocked(d.Path); err != nil {
+		return nil, "", err
+	}
+	return d, dir, nil
+}
+
 // Delete deletes a left-behind disk.
 func (l *Leftovers) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d, dir, err := l.find(id)
+	d, dir, err := l.findUnused(id)
 	if err != nil {
 		return err
 	}
@@ -281,7 +297,7 @@ func (l *Leftovers) Delete(id string) error {
 func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d, dir, err := l.find(id)
+	d, dir, err := l.findUnused(id)
 	if err != nil {
 		return err
 	}

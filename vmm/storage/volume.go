@@ -28,6 +28,7 @@ import (
 //
 //	STATE/volumes/<uid>/volume.json   metadata
 //	STATE/volumes/<uid>/disk          data
+//	STATE/volumes/<uid>/lock          see lock.go
 //	STATE/volumes/<uid>/label, key    of a replicated volume: see copies.go
 //	STATE/volumes/<uid>.new/          an incomplete volume
 //
@@ -103,6 +104,9 @@ func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.Volum
 func (v *Volumes) Recover() error {
 	incomplete, err := filepath.Glob(filepath.Join(v.root, "*"+tempSuffix))
 	for _, dir := range incomplete {
+		if errors.Is(CheckDirUnlocked(dir), ErrInUse) { // an upload can outlast a rejoin, and removes its own files
+			continue
+		}
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	converted, _ := filepath.Glob(filepath.Join(v.root, "*", convertedDisk))
@@ -262,13 +266,23 @@ func (v *Volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error 
 // install atomically creates a volume from the file that write puts at a path.
 func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) error {
 	tmp := v.dirOf(o.Uid) + tempSuffix
+	if err := CheckDirUnlocked(tmp); errors.Is(err, ErrInUse) {
+		return err
+	}
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
 	if err := os.Mkdir(tmp, 0o700); err != nil {
 		return err
 	}
+
+	lock, err := vmdir.Lock(tmp)
+	if err != nil {
+		return errors.Join(err, os.Remove(tmp))
+	}
+	defer vmdir.Unlock(lock)
 	defer os.RemoveAll(tmp)
+
 	if err := write(filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
 	}
@@ -304,7 +318,7 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 		return err
 	}
 	defer f.Close()
-	if err := checkUnlocked(f); err != nil {
+	if err := v.checkUnused(o.Uid); err != nil {
 		return err
 	}
 	if current.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
@@ -313,19 +327,6 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 		err = f.Truncate(size)
 	}
 	return errors.Join(err, f.Sync())
-}
-
-// checkUnlocked returns an error if another process has a lock on f. QEMU and cloud-hypervisor lock
-// every disk.
-func checkUnlocked(f *os.File) error {
-	l := unix.Flock_t{Type: unix.F_WRLCK}
-	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &l); err != nil {
-		return err
-	}
-	if l.Type != unix.F_UNLCK {
-		return errors.New("another process has it open")
-	}
-	return nil
 }
 
 // remove deletes a volume, unless it is in use.
@@ -342,11 +343,8 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	for vm := range v.open[o.Uid] {
 		why = "VM " + vm + " has it open"
 	}
-	if f, err := os.OpenFile(v.DiskPath(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
-		if err := checkUnlocked(f); err != nil && why == "" {
-			why = err.Error()
-		}
-		f.Close()
+	if err := v.checkUnused(o.Uid); errors.Is(err, ErrInUse) && why == "" {
+		why = err.Error()
 	}
 	if why != "" {
 		return fmt.Errorf("can't remove the volume %s: %s", o.Name, why)

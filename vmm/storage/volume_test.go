@@ -156,7 +156,7 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 	}
 	o.Remove = true
 	s.SetOrders(orderList(o), 2)
-	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "another process has it open") {
+	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, ErrInUse.Error()) {
 		t.Fatal(r)
 	}
 }

@@ -75,6 +75,9 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 				return nil, fmt.Errorf("the VM %[2]s still uses the volume %[1]s", o.Name, other)
 			}
 		}
+		if err := v.checkMayOpen(o.Uid, m.ReadOnly); err != nil {
+			return nil, fmt.Errorf("can't open the volume %s: %w", o.Name, err)
+		}
 		if o.Arriving {
 			if err := v.createIncoming(o); err != nil {
 				return nil, fmt.Errorf("volume %s: %w", o.Name, WrapDiskFull(err, ErrDiskFull))
@@ -101,6 +104,17 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 		list = append(list, d)
 	}
 	return list, nil
+}
+
+// checkMayOpen returns ErrInUse if a process that this daemon has not started keeps a VM from opening a volume.
+func (v *Volumes) checkMayOpen(uid string, isReadOnly bool) error {
+	switch {
+	case isReadOnly: // other readers may have locked the disk
+		return CheckDirUnlocked(v.dirOf(uid))
+	case blockserver.HasLabel(v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
+		return v.checkNoHypervisor(uid)
+	}
+	return v.checkUnused(uid)
 }
 
 // markOpen records that a VM has a volume open.

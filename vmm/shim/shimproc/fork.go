@@ -66,6 +66,16 @@ func (p *process) startVM() error {
 	}
 	defer unix.Close(held)
 
+	// The VM inherits the locks of its disks, too.
+	for _, dir := range s.Locks {
+		fd, err := lockForProgram(dir)
+		if err != nil {
+			p.vm.abortStart()
+			return fmt.Errorf("lock the disks: %w", err)
+		}
+		defer unix.Close(fd)
+	}
+
 	if s.Inherit.Path != "" {
 		if err := openInherited(s.Inherit); err != nil {
 			p.vm.abortStart()
@@ -103,6 +113,16 @@ func (p *process) startVM() error {
 	}
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	return nil
+}
+
+// lockForProgram locks a directory, and returns a descriptor that the program inherits. The shim keeps another one
+// until it exits, because a program may close its descriptors, as Firecracker's jailer does.
+func lockForProgram(dir string) (int, error) {
+	fd, err := vmdir.Lock(dir)
+	if err != nil {
+		return -1, err
+	}
+	return unix.FcntlInt(uintptr(fd), unix.F_DUPFD, inheritedLock)
 }
 
 // openInherited opens a file as shim.InheritedFD.

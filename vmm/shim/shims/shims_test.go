@@ -194,6 +194,26 @@ func TestSecondShimTouchesNothing(t *testing.T) {
 	h.lives(h.status(s).VM)
 }
 
+func TestDisksAreLockedWhileTheVMLives(t *testing.T) {
+	h := newHost(t)
+	disks := t.TempDir()
+	start := h.program("sleep", "300")
+	start.Locks = []string{disks}
+	first := h.spawn(start)
+
+	if _, err := Spawn(h.ctx(), h.nextDir(), start); err == nil || !strings.Contains(err.Error(), "lock the disks") {
+		t.Errorf("the start of a second writer returns %v", err)
+	}
+
+	if err := first.Kill(h.ctx(), syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	h.eventually("the first VM has ended", func() bool { return Dead(first.Dir()) })
+	if isHeld, err := vmdir.Held(disks); isHeld || err != nil {
+		t.Errorf("the disks are still locked (%v)", err)
+	}
+}
+
 func listing(t *testing.T, dir string) string {
 	var b strings.Builder
 	entries, err := os.ReadDir(dir)

@@ -7,7 +7,7 @@
 // Other hypervisors get a file instead of NBD: see package fusedisk.
 //
 // Each process has one copy of one volume, and is the daemon's executable under the name blixard-disk.
-// The [Supervisor] passes the descriptors of the copy over a control socket. A lock on the label admits one process at a time.
+// The [Supervisor] passes the descriptors of the copy over a control socket. Locks on the disk and the label admit one process at a time.
 //
 //	role                     started by       user                ends
 //	session for a guest      the VM's shim    the VM's            with the VM, and the VM with it

@@ -208,7 +208,7 @@ func (s *session) Fetched(id uint64, data []byte) {
 func (s *session) End(err error) {
 	s.isOpen, s.isEnded = false, true
 	if s.file != nil {
-		s.file.label.Close() // releases the lock
+		s.file.releaseLocks()
 	}
 	if err != nil && err != errUnconfirmed {
 		s.process.fail(err)

@@ -305,10 +305,12 @@ func (w *worker) begin(c *net.UnixConn) bool {
 		defer f.Close()
 		fds = append(fds, int(f.Fd()))
 	}
-	if err == nil {
-		if err = unix.Flock(fds[1], unix.LOCK_EX|unix.LOCK_NB); err == unix.EWOULDBLOCK {
-			return false // the previous process is ending
-		}
+	// The process gets the locks with the descriptors. That of the disk keeps others from deleting or attaching it.
+	for i := 0; err == nil && i < len(fds); i++ {
+		err = unix.Flock(fds[i], unix.LOCK_EX|unix.LOCK_NB)
+	}
+	if err == unix.EWOULDBLOCK {
+		return false // the previous process is ending
 	}
 	if err == nil && w.want.Saved != "" {
 		// A copy on a full disk must start too.

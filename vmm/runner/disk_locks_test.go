@@ -1,0 +1,69 @@
+package runner
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// The fake hypervisor takes no lock of its own, like Firecracker.
+func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b.a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 1, rawFormat), Disk: "volume"}}
+	dirs := []string{b.h.paths.stateOf(b.i.UID), b.h.volumes.Dir() + "/9-1"}
+
+	b.startVM()
+	for _, dir := range dirs {
+		if err := storage.CheckDirUnlocked(dir); !errors.Is(err, storage.ErrInUse) {
+			t.Errorf("%s is not locked while the VM runs (%v)", dir, err)
+		}
+	}
+
+	b.killVM()
+	for _, dir := range dirs {
+		if err := storage.CheckDirUnlocked(dir); err != nil {
+			t.Errorf("after the end of the VM: %v", err)
+		}
+	}
+}
+
+func TestLockedOwnDiskIsNeitherReplacedNorRemoved(t *testing.T) {
+	t.Parallel()
+	for writer, lock := range map[string]func(b *diskBench){
+		"an instance that the host does not know": func(b *diskBench) {
+			fd, err := vmdir.Lock(b.h.paths.stateOf(b.i.UID))
+			if err != nil {
+				b.t.Fatal(err)
+			}
+			b.t.Cleanup(func() { vmdir.Unlock(fd) })
+		},
+		"a hypervisor that a user has started": func(b *diskBench) { lockAsReader(b.t, b.diskFile("data")) },
+	} {
+		t.Run(writer, func(t *testing.T) {
+			b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+			b.assignDisks("data=1-5/data")
+			b.startVM()
+			b.writeMark("data")
+			b.killVM()
+			lock(b)
+
+			b.assignDisks("data=1-5/another")
+			b.i.Attempt++
+			for _, verb := range []vmm.Verb{vmm.Start, vmm.Remove} {
+				if err := b.doVerb(verb, b.i, b.a); err == nil || !strings.Contains(err.Error(), storage.ErrInUse.Error()) {
+					t.Errorf("%v returns %v", verb, err)
+				}
+			}
+			if !hostfs.Exists(b.diskFile("data")) || !hasMark(t, b.diskFile("data")) {
+				t.Error("the disk is gone")
+			}
+		})
+	}
+}

@@ -1,0 +1,109 @@
+package storage
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// writerLocks takes the lock of each kind of writer on a disk, until the end of the test.
+var writerLocks = map[string]func(t *testing.T, disk string) error{
+	"a shim": func(t *testing.T, disk string) error {
+		fd, err := vmdir.Lock(filepath.Dir(disk))
+		t.Cleanup(func() { vmdir.Unlock(fd) })
+		return err
+	},
+	"a block server": func(t *testing.T, disk string) error {
+		return unix.Flock(int(openUntilCleanup(t, disk).Fd()), unix.LOCK_EX)
+	},
+	"a QEMU without a shim": func(t *testing.T, disk string) error {
+		return unix.FcntlFlock(openUntilCleanup(t, disk).Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1})
+	},
+}
+
+func openUntilCleanup(t *testing.T, path string) *os.File {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+	return f
+}
+
+func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
+	const uid, size = "1-1", 8 << 20
+
+	// applyOrder returns the error that the host reports for the volume.
+	applyOrder := func(s *volumeFixture, o *logv1.VolumeOrder) error {
+		s.SetOrders(orderList(o), 2)
+		return errors.New(s.reportOf(uid).GetError())
+	}
+	// leaveBehind makes the volume one that the cluster does not know, and orders an upload of the volume 2-1.
+	leaveBehind := func(s *volumeFixture) *Leftovers {
+		upload := volumeOrder("2-1", 8, rawFormat)
+		upload.Written = true
+		s.SetOrders(orderList(upload), 2)
+
+		state, log := filepath.Dir(s.Dir()), slog.New(slog.DiscardHandler)
+		snapshots := NewSnapshots(state, s.trash, log, nil)
+		left := NewLeftovers(state, s.trash, log, s.Volumes, snapshots)
+		if err := errors.Join(snapshots.Recover(), left.Recover()); err != nil {
+			s.t.Fatal(err)
+		}
+		return left
+	}
+	changes := map[string]func(s *volumeFixture) error{
+		"grow": func(s *volumeFixture) error { return applyOrder(s, volumeOrder(uid, 16, rawFormat)) },
+		"remove": func(s *volumeFixture) error {
+			return applyOrder(s, removeOrder(volumeOrder(uid, 8, rawFormat), 0))
+		},
+		"open for another VM": func(s *volumeFixture) error {
+			_, err := s.Acquire("other", volumeMount(volumeOrder(uid, 8, rawFormat), false))
+			return err
+		},
+		"delete as left behind": func(s *volumeFixture) error { return leaveBehind(s).Delete(uid) },
+		"attach as left behind": func(s *volumeFixture) error { return leaveBehind(s).Attach(s.t.Context(), uid, "2-1") },
+	}
+
+	for writer, lock := range writerLocks {
+		for name, change := range changes {
+			t.Run(writer+"/"+name, func(t *testing.T) {
+				s := newVolumeFixture(t, t.TempDir())
+				s.SetOrders(orderList(volumeOrder(uid, 8, rawFormat)), 1)
+				if err := lock(t, s.DiskPath(uid)); err != nil {
+					t.Fatal(err)
+				}
+
+				if err := change(s); err == nil || !strings.Contains(err.Error(), ErrInUse.Error()) {
+					t.Errorf("the result is %v", err)
+				}
+				if st, err := os.Stat(s.DiskPath(uid)); err != nil || st.Size() != size {
+					t.Errorf("the disk was changed (%v)", err)
+				}
+			})
+		}
+	}
+}
+
+// A rejoin replaces the Volumes of a daemon, while its requests continue.
+func TestRecoverKeepsAVolumeThatIsBeingWritten(t *testing.T) {
+	state := t.TempDir()
+	s := newVolumeFixture(t, state)
+
+	err := s.create(volumeOrder("1-1", 8, rawFormat), func(f *os.File) error {
+		newVolumeFixture(t, state)
+		return f.Truncate(8 << 20)
+	})
+	if err != nil || !hostfs.Exists(s.DiskPath("1-1")) {
+		t.Errorf("the volume was not created (%v)", err)
+	}
+}

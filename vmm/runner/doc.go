@@ -16,6 +16,7 @@
 //
 //	RUN = RUNROOT/<cluster and host, hashed>     on tmpfs; never copied with the data
 //	RUN/host.lock                allows one daemon per host identity
+//	RUN/host.json                which STATE the host uses: see earlier.go
 //	RUN/boot, RUN/kvm.json       the host's boot id; whether KVM is usable
 //	RUN/leases/*.lease           the lease pages, see package lease
 //	RUN/b/                       the control sockets of block servers, see package blockserver
@@ -28,6 +29,8 @@
 //	    *.pipe                   FIFOs from the hypervisor to the shim
 //	    config.json              Firecracker's configuration
 //	    jail                     Firecracker's private root directory: see package firecracker
+//	STATE/host.json                 which host has used STATE last
+//	STATE/vms/<uid>/lock            held while an instance may write the VM's disks
 //	STATE/vms/<uid>/instance.json   the instance, its lease and its last exit
 //	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see disks.go
 //	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
@@ -40,7 +43,7 @@
 // Resource limits are stored in cgroups: see package cgroup.
 //
 // RUN does not depend on STATE. A daemon on a copy of the data directory finds the same locks, and
-// fails with [ErrTaken].
+// fails with [ErrTaken]. A node with a new identity has another RUN, and must call [EndEarlierHosts] first.
 //
 // # Liveness
 //

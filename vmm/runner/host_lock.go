@@ -22,6 +22,8 @@ type hostLock struct {
 	socket net.Listener
 }
 
+const hostLockFile = "host.lock"
+
 // hostLockTimeout is how long to wait for the guard of a daemon that has just exited. A child of that
 // daemon holds the lock and socket until its exec.
 const hostLockTimeout = time.Second
@@ -45,7 +47,7 @@ func (l layout) tryLockHost(clusterID, hostID string) (*hostLock, error) {
 		return fmt.Errorf("%w: cluster %s, host %s. Stop the other daemon, or start this one with an empty data directory and let it join",
 			ErrTaken, clusterID, hostID)
 	}
-	f, err := os.OpenFile(filepath.Join(l.run, "host.lock"), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	f, err := os.OpenFile(filepath.Join(l.run, hostLockFile), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}

@@ -70,6 +70,12 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 			return err
 		}
 	}
+
+	// The start of the node repeats this. But by then the cluster lists the new node, as if the old one were gone.
+	if f := d.endEarlierInstances(d.Status().Identity); f != nil {
+		return failedPrecondition(f.What+": "+f.Why, f.Next)
+	}
+
 	admission, err := d.requestAdmission(ctx, j.Invitation)
 	if err != nil {
 		return err

@@ -66,7 +66,7 @@ func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv
 	}
 	err := d.tls.Rekey()
 	if err == nil && !isSame { // the other cluster may give the uids of these disks to its own VMs
-		err = d.setAside("host", id.ClusterID)
+		err = d.setAside(hostDir, id.ClusterID)
 	}
 	if d.self.Key = d.tls.Key(); err != nil {
 		d.reportFatal(err)

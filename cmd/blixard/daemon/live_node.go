@@ -63,6 +63,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	if err := d.checkAddress(id, node.State()); err != nil {
 		return nil, err
 	}
+	if err := d.leaveEarlierIdentities(id); err != nil {
+		return nil, err
+	}
 	waits := node.Status().Wait != 0
 	if d.cfg.Moved && !waits {
 		d.log.Warn("--moved is not needed: remove it, or a copy of this machine would confirm itself")
@@ -172,7 +175,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 	cfg := runner.Config{
 		ClusterID:   id.ClusterID,
 		HostID:      strconv.FormatUint(id.ID, 10),
-		StateDir:    filepath.Join(d.cfg.DataDir, "host"),
+		StateDir:    filepath.Join(d.cfg.DataDir, hostDir),
 		RunRoot:     d.cfg.RunDir,
 		Store:       d.store,
 		Fetcher:     d.server.Hosts,

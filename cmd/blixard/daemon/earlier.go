@@ -1,0 +1,51 @@
+package daemon
+
+import (
+	"context"
+	"path/filepath"
+	"strconv"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm/runner"
+)
+
+// hostDir is the directory with the disks of a host, in the data directory.
+const hostDir = "host"
+
+// leaveEarlierIdentities prepares the data directory for the node id. The node may have lost its database, or have
+// got another one.
+func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
+	if f := d.endEarlierInstances(id); f != nil {
+		return f
+	}
+
+	// Each cluster counts its uids from 1, so the node would give the disks of another cluster to its own VMs.
+	owner := runner.ClusterOfDisks(filepath.Join(d.cfg.DataDir, hostDir))
+	if owner == "" || owner == id.ClusterID {
+		return nil
+	}
+	return d.setAside(hostDir, owner)
+}
+
+// endEarlierInstances kills the VMs and block servers that the node has started under another identity than id. The
+// cluster regards that identity as another machine, so a user may confirm that it is off.
+func (d *daemon) endEarlierInstances(id core.Identity) *failure.Failure {
+	err := runner.EndEarlierHosts(context.Background(), runner.Config{
+		ClusterID: id.ClusterID,
+		HostID:    strconv.FormatUint(id.ID, 10),
+		StateDir:  filepath.Join(d.cfg.DataDir, hostDir),
+		RunRoot:   d.cfg.RunDir,
+		Log:       d.log,
+	})
+	if err == nil {
+		return nil
+	}
+
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "cannot end the VMs that this node has started under an earlier identity",
+		Why:  err.Error(),
+		Next: "end the processes that 'fuser' shows for that path, or reboot this machine; then try again",
+	}
+}

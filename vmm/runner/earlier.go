@@ -1,0 +1,249 @@
+package runner
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+)
+
+// RUN depends on the identity of a host. So a node that gets another identity would not find the instances that it has
+// started before, although they still write to its STATE. Nodes can share RUNROOT, so not every other RUN is an earlier
+// one. Each host therefore stores a hostRecord in both of its directories:
+//   - The record in RUN identifies the host's STATE, even if that was deleted or moved.
+//   - The record in STATE locates RUN, even if RUNROOT has changed.
+
+const hostFile = "host.json"
+
+// hostRecord is the content of host.json.
+type hostRecord struct {
+	ClusterID string    `json:"cluster"`
+	HostID    string    `json:"host"`
+	Run       string    `json:"run"`
+	State     shim.File `json:"state"`
+}
+
+// readHostRecord returns the record in a directory, or the zero record if there is none.
+func readHostRecord(dir string) (hostRecord, error) {
+	var r hostRecord
+	data, err := vmdir.ReadFile(filepath.Join(dir, hostFile), 64<<10)
+	if errors.Is(err, os.ErrNotExist) {
+		return r, nil
+	}
+	if err != nil {
+		return r, err
+	}
+
+	if err := json.Unmarshal(data, &r); err != nil {
+		return hostRecord{}, fmt.Errorf("%s in %s: %w", hostFile, dir, err)
+	}
+	return r, nil
+}
+
+// recordHost stores the record of this host. The call must precede the start of any instance.
+func (h *Host) recordHost() error {
+	r := hostRecord{ClusterID: h.cfg.ClusterID, HostID: h.cfg.HostID, Run: h.paths.run, State: identifyDir(h.paths.state)}
+	if err := vmdir.WriteJSON(h.paths.run, hostFile, r); err != nil {
+		return err
+	}
+
+	stored, _ := readHostRecord(h.paths.state) // a damaged record is replaced
+	if stored.ClusterID != r.ClusterID || stored.HostID != r.HostID {
+		h.releasePreparedRunners()
+	}
+
+	// A full disk must not stop the daemon, because only the daemon can delete VMs.
+	if stored != r {
+		h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, r))
+	}
+	return nil
+}
+
+// releasePreparedRunners releases the runners that an earlier host has prepared. The cluster sends no Prepare to a new
+// host until that has something to prepare.
+func (h *Host) releasePreparedRunners() {
+	if h.cfg.Nix == nil {
+		return
+	}
+	for name := range h.cfg.Nix.Roots() {
+		if strings.HasPrefix(name, preparedPrefix) {
+			h.warnIfError("failed to release a prepared build", h.cfg.Nix.SetRoots(name))
+		}
+	}
+}
+
+// identifyDir returns the path and the numbers of a directory. The numbers are 0 if the directory is missing.
+func identifyDir(path string) shim.File {
+	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
+		path = filepath.Join(parent, filepath.Base(path))
+	}
+
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil {
+		return shim.File{Path: path}
+	}
+	return shim.File{Path: path, Device: st.Dev, Inode: st.Ino}
+}
+
+// hasUsed reports whether the host has used a STATE, or an earlier directory at its path.
+func (r hostRecord) hasUsed(state shim.File) bool {
+	isMoved := state.Inode != 0 && r.State.Inode == state.Inode && r.State.Device == state.Device
+	return r.State.Path == state.Path || isMoved
+}
+
+// ClusterOfDisks returns the id of the cluster whose VMs, volumes, snapshots or left-behind disks are in a STATE, or
+// "" if the directory has none.
+func ClusterOfDisks(state string) string {
+	hasEntries := func(name string) bool {
+		entries, _ := os.ReadDir(filepath.Join(state, name)) // New reports a directory that can't be read
+		return len(entries) > 0
+	}
+	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "left"}, hasEntries) {
+		return ""
+	}
+
+	r, _ := readHostRecord(state) // New replaces a damaged record
+	return r.ClusterID
+}
+
+// EndEarlierHosts kills the instances and block servers of each other host that has used cfg.StateDir, and returns when
+// they have ended. Their disks are kept. An interrupted call can be repeated.
+//
+// Only the ids, the directories and the log of cfg are used. The ids are empty for a node without an identity.
+func EndEarlierHosts(ctx context.Context, cfg Config) error {
+	runs, err := filepath.Glob(filepath.Join(cfg.RunRoot, "*", hostFile))
+	if err != nil {
+		return err
+	}
+	for i, file := range runs {
+		runs[i] = filepath.Dir(file)
+	}
+	if last, _ := readHostRecord(cfg.StateDir); last.Run != "" { // a damaged record leaves the hosts in RUNROOT
+		runs = append(runs, last.Run)
+	}
+
+	state, present := identifyDir(cfg.StateDir), newLayout(&cfg).run
+	for _, run := range runs {
+		if isSameDir(run, present) {
+			continue
+		}
+
+		earlier, err := readHostRecord(run)
+		if err != nil {
+			return err
+		}
+		if !earlier.hasUsed(state) {
+			continue
+		}
+
+		if err := endHost(ctx, cfg, layout{run: run}, earlier); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isSameDir(a, b string) bool {
+	first, _ := os.Stat(a) // SameFile reports false for nil
+	second, _ := os.Stat(b)
+	return os.SameFile(first, second)
+}
+
+// endHost ends the processes of an earlier host, and removes its network interfaces.
+func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) error {
+	// A daemon whose database was deleted keeps running, and would restart the VMs.
+	lock, err := paths.lockHost(earlier.ClusterID, earlier.HostID)
+	if errors.Is(err, ErrTaken) {
+		return fmt.Errorf("another daemon still uses %s, and has locked %s", cfg.StateDir, filepath.Join(paths.run, hostLockFile))
+	}
+	if err != nil {
+		return err
+	}
+	defer lock.release()
+
+	instances, err := filepath.Glob(filepath.Join(paths.runsDir(), "*"))
+	if err != nil {
+		return err
+	}
+	for _, dir := range instances {
+		if start, err := vmdir.ReadStart(dir); err == nil && !shims.Dead(dir) {
+			cfg.Log.Warn("killing a VM that this node has started under an earlier identity; its disks are kept", "vm", start.Instance)
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, endTimeout)
+	defer cancel()
+	if err := killUntilEnded(ctx, instances, paths.serversDir()); err != nil {
+		return err
+	}
+
+	// The old router and taps only occupy ports and addresses, so they don't keep the node from starting.
+	taps := links.New(filepath.Dir(paths.run), earlier.ClusterID+" "+earlier.HostID)
+	if err := errors.Join(router.Leave(ctx, paths.routerDir()), taps.Sweep(nil)); err != nil {
+		cfg.Log.Warn("failed to remove the network of an earlier identity", "err", err)
+	}
+
+	// The record goes last, so that the next daemon continues after a crash.
+	if err := errors.Join(os.RemoveAll(paths.runsDir()), os.RemoveAll(paths.serversDir())); err != nil {
+		return err
+	}
+	return os.Remove(filepath.Join(paths.run, hostFile))
+}
+
+// endTimeout is how long the processes of an earlier host may take to end after SIGKILL.
+const endTimeout = 30 * time.Second
+
+// killUntilEnded kills the instances in some run directories, and the block servers with a socket in serversDir. The
+// kills are repeated, because a shim that is just starting has not recorded its processes yet.
+func killUntilEnded(ctx context.Context, instances []string, serversDir string) error {
+	for {
+		var remaining error
+		for _, dir := range instances {
+			remaining = errors.Join(remaining, killInstanceIn(dir))
+		}
+
+		killErr := blockserver.Kill(serversDir)
+		if blockserver.IsAnyRunning(serversDir) {
+			remaining = errors.Join(remaining, killErr, fmt.Errorf("a block server still listens in %s", serversDir))
+		}
+		if remaining == nil {
+			return nil
+		}
+
+		select {
+		case <-ctx.Done():
+			return remaining
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+// killInstanceIn kills the instance in a run directory. The result is nil once no process of it exists or can start.
+func killInstanceIn(dir string) error {
+	if err := shims.Sweep(dir); err != nil {
+		return fmt.Errorf("kill the VM in %s: %w", dir, err)
+	}
+
+	isWithdrawn, err := withdrawStart(dir)
+	if err != nil {
+		return fmt.Errorf("cancel the start of the VM in %s: %w", dir, err)
+	}
+	if !isWithdrawn || !shims.Dead(dir) {
+		return fmt.Errorf("a process of a VM has not ended, and has locked %s", filepath.Join(dir, vmdir.LockFile))
+	}
+	return nil
+}

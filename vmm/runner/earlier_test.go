@@ -1,0 +1,39 @@
+package runner
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t)
+	b.startVM()
+	run := b.h.paths.runOf(b.i.UID)
+	present := b.h.cfg
+
+	successor := present
+	successor.HostID = "2"
+	err := EndEarlierHosts(t.Context(), successor)
+	if err == nil || !strings.Contains(err.Error(), "another daemon still uses") {
+		t.Errorf("while the earlier daemon runs, the result is %v", err)
+	}
+
+	b.h.Close()
+	neighbor := successor
+	neighbor.StateDir = filepath.Join(t.TempDir(), "host")
+	for name, cfg := range map[string]Config{"the same host": present, "another node with the same run root": neighbor} {
+		if err := EndEarlierHosts(t.Context(), cfg); err != nil || shims.Dead(run) {
+			t.Fatalf("%s has ended the VM, or has failed: %v", name, err)
+		}
+	}
+
+	guest := b.queryShim(b.i).VM
+	if err := EndEarlierHosts(t.Context(), successor); err != nil || vmdir.Alive(guest) {
+		t.Errorf("the successor has not ended the VM: %v", err)
+	}
+}

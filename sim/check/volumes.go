@@ -420,6 +420,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			if w.volumes.withoutDisks[is.Name[strings.LastIndex(is.Name, ".")+1:]] {
 				continue // the name of an own volume ends with the uid of its VM
 			}
+			if is.IsOfEarlierNode {
+				continue // "A host keeps a volume that the cluster has no record of" (docs/volumes.md)
+			}
 			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
 				continue // a recovery leaves the copies behind that may be newer
 			}

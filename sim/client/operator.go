@@ -100,6 +100,15 @@ func (o *Operator) joinWith(name, invitation string) {
 	})
 }
 
+// JoinWithoutDatabase lets a machine join whose node was removed as lost, and confirms that this node is off.
+func (o *Operator) JoinWithoutDatabase() {
+	lost := o.m.ID
+	o.m.EndEarlierInstances(func() {
+		o.m.ForgetIdentity()
+		o.ConfirmOff(lost, o.JoinFresh)
+	})
+}
+
 // RemoveNode removes a node in at most tries attempts, and deletes its VMs and volumes between them.
 func (o *Operator) RemoveNode(name string, tries int, then func(removed bool)) {
 	o.RemoveBy(&Operation{Verb: RemoveNode, Name: name}, tries, then)

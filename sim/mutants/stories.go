@@ -19,6 +19,14 @@ func frozenHost(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 }
 
+// A host loses its database, and joins again before the long lease of its VM has ended.
+func hostWithoutDatabase(s *sim.Story) {
+	s.MustDo(client.Create, "db", sim.WaitVM())
+	_, host := s.AwaitRunning("db")
+	s.Inject(fault.DatabaseLost{Node: host.Number(), After: time.Second})
+	s.Wait(2 * time.Minute)
+}
+
 var quickRenewal = sim.Config{Settings: &logv1.Settings{RenewMs: 1000, DriftPpm: 1000}}
 
 // A host's messages are lost, while old Grants reach it late.

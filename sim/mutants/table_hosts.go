@@ -556,4 +556,8 @@ var hostBugs = []Mutant{
 		Name: "OutlivesItsShim", What: "a VM outlives its shim",
 		Caught: []string{twoCopies, placed, atRest},
 	},
+	{
+		Name: "EarlierInstancesRun", What: "a host that has lost its database joins again while its old guests run",
+		Caught: []string{twoCopies, placed}, Story: hostWithoutDatabase,
+	},
 }

@@ -37,6 +37,8 @@ type Volume struct {
 	Arriving      bool   // the copy may be incomplete
 	Data, durable uint64
 
+	IsOfEarlierNode bool // the machine had the volume when it lost its database
+
 	Blocks      *blocks.Copy // nil: the volume has no label
 	HasSessions bool         // Blocks has the content, in the place of Data
 }

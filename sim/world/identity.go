@@ -1,0 +1,66 @@
+package world
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/sim/disk"
+	"github.com/blixard/blixard/sim/mutant"
+)
+
+// LoseDatabase kills the daemon, which can't start as the same node again. Guests keep running.
+func (m *Machine) LoseDatabase() {
+	m.Disk.Corrupt = true
+	m.StopDaemon(true)
+	m.w.TraceText(m, "the database is lost")
+}
+
+// EndEarlierInstances kills all shims and guests, as runner.EndEarlierHosts does before a join, and calls then when
+// they have ended.
+func (m *Machine) EndEarlierInstances(then func()) {
+	if mutant.On("EarlierInstancesRun") {
+		then()
+		return
+	}
+
+	hasProcess := false
+	for _, dir := range m.Dirs.Values() {
+		if dir.Shim != nil {
+			dir.Shim.Kill()
+		}
+		if dir.Guest != nil {
+			m.w.CountEvent("EarlierGuestKilled")
+			dir.Guest.kill()
+		}
+		hasProcess = hasProcess || dir.HasProcess()
+	}
+
+	if hasProcess {
+		m.RunLater(int64(time.Second), func() { m.EndEarlierInstances(then) })
+		return
+	}
+	then()
+}
+
+// ForgetIdentity gives the machine an empty database, and keeps the files of its VMs and volumes.
+func (m *Machine) ForgetIdentity() {
+	m.w.TraceText(m, "has no identity")
+	m.setDisk(disk.New(m.Disk.Rand))
+	m.IsMember = false
+	m.ID = 0
+	m.Table = nil
+	m.Floating.Leave()
+
+	for _, v := range SortedValues(m.Volumes) {
+		v.IsOfEarlierNode = true
+	}
+
+	// As runner.Host.releasePreparedRunners.
+	for _, name := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
+		if strings.HasPrefix(name, PrebuildPrefix) {
+			m.Nix.SetRoots(name)
+		}
+	}
+}

@@ -62,14 +62,26 @@ func (h *Host) recordHost() error {
 	}
 
 	stored, _ := readHostRecord(h.paths.state) // a damaged record is replaced
-	if stored.ClusterID != r.ClusterID || stored.HostID != r.HostID {
+	if stored == r {
+		return nil
+	}
+
+	isNewHost := stored.ClusterID != r.ClusterID || stored.HostID != r.HostID
+	if isNewHost {
 		h.releasePreparedRunners()
 	}
 
-	// A full disk must not stop the daemon, because only the daemon can delete VMs.
-	if stored != r {
-		h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, r))
+	// The first list of snapshots for this host would delete those of the earlier one. The record must then be written,
+	// or the next daemon would do the same with the snapshots of this host.
+	if isNewHost && stored.HostID != "" {
+		if err := h.leftovers.AddAllSnapshots("the snapshot was taken under an earlier identity of this node"); err != nil {
+			return err
+		}
+		return vmdir.WriteJSON(h.paths.state, hostFile, r)
 	}
+
+	// A full disk must not stop the daemon, because only the daemon can delete VMs.
+	h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, r))
 	return nil
 }
 

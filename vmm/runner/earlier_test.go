@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
@@ -35,5 +36,23 @@ func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
 	guest := b.queryShim(b.i).VM
 	if err := EndEarlierHosts(t.Context(), successor); err != nil || vmdir.Alive(guest) {
 		t.Errorf("the successor has not ended the VM: %v", err)
+	}
+}
+
+func TestSnapshotsOfAnEarlierHostAreLeftBehind(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t)
+	b.writeFakeSnapshot(t, "1-7", func(*storage.Manifest) {})
+
+	b.reopenHost()
+	if left := b.leftDisks(); len(left) > 0 {
+		t.Errorf("the same host has left %v behind", left)
+	}
+
+	b.cfg.HostID = "2"
+	b.reopenHost()
+	left := b.leftDisks()["snapshot 1-7"]
+	if _, _, err := storage.ReadManifest(left.GetPath()); err != nil {
+		t.Errorf("the snapshot is not left behind: %v", err)
 	}
 }

@@ -89,6 +89,30 @@ func (l *Leftovers) Add(path string, r Leftover) error {
 	return nil
 }
 
+// AddAllSnapshots moves each complete snapshot to the left-behind files. No snapshot may be in progress.
+func (l *Leftovers) AddAllSnapshots(reason string) error {
+	entries, err := os.ReadDir(l.snapshots.root)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == tempSuffix {
+			continue
+		}
+
+		dir := l.snapshots.Dir(e.Name())
+		r := Leftover{Disk: "snapshot " + e.Name(), Reason: reason}
+		if manifest, _, err := ReadManifest(dir); err == nil {
+			r.VMUID = manifest.Instance.UID
+		}
+		if err := l.Add(dir, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Recover creates the directory, and completes or discards interrupted calls of Add.
 func (l *Leftovers) Recover() error {
 	if err := durable.MkdirAll(l.root, 0o700); err != nil {

@@ -69,19 +69,24 @@ func (w *Writer) sendCatchUp(l *link, m Message) {
 
 // overwriteKind returns Replace if the mirror's version of a range may be the good one, and otherwise Write.
 func (l *link) overwriteKind(r run) Kind {
-	isDisputed := slices.ContainsFunc(l.peer.Differences, func(e *logv1.Extent) bool {
-		return overlaps(e.GetOffset(), e.GetLength(), r.offset, r.length)
-	})
-	if l.isInDoubt || isDisputed {
+	if l.isInDoubt || l.isDisputed(r.offset, r.length) {
 		return Replace
 	}
 	return Write
 }
 
+// isDisputed reports whether a verification has found a difference in a range.
+func (l *link) isDisputed(offset, length uint64) bool {
+	return slices.ContainsFunc(l.peer.Differences, func(e *logv1.Extent) bool {
+		return overlaps(e.GetOffset(), e.GetLength(), offset, length)
+	})
+}
+
 // block notes that a mirror lacks a chunk which the writer can't read, and asks the copies that have it.
 func (w *Writer) block(l *link, offset, length uint64) {
 	if l.blocked.isEmpty() {
-		l.blockedSince = w.now
+		l.retryDelay = min(max(2*l.retryDelay, minRetryDelay), maxRetryDelay)
+		l.retryAt = w.now + l.retryDelay
 	}
 	l.blocked.add(offset, length)
 	w.heal(offset, length, func(isHealed bool) {
@@ -90,6 +95,13 @@ func (w *Writer) block(l *link, offset, length uint64) {
 			l.unknown.add(offset, length)
 		}
 	})
+}
+
+// retryBlocked compares the blocked chunks again when that is due, because not each failed read stays so.
+func (l *link) retryBlocked(now int64) {
+	if now >= l.retryAt {
+		l.blocked.moveTo(&l.unknown)
+	}
 }
 
 // run is a range of the local file with its data, as File.Read returns them.
@@ -142,7 +154,7 @@ func (w *Writer) flushIfDue(l *link) {
 // neededNumber returns up to which number a mirror should have all writes durably.
 func (w *Writer) neededNumber(l *link) uint64 {
 	if !l.counted {
-		return 1
+		return 1 // one flush after all missing data, before it is counted
 	}
 	needed := max(w.openAt, l.joinAt, w.lastFlush, w.checkpoints.stored)
 	if l.scrub != nil {

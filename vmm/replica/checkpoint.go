@@ -16,9 +16,9 @@ import (
 
 // checkpoints is the state of those steps.
 type checkpoints struct {
-	count      uint64
-	hasChanged bool  // the file has been written after the newest checkpoint began
-	nextAt     int64 // the time of the next step of an open session
+	count    uint64
+	isNeeded bool  // the file has writes that no stored or pending checkpoint covers
+	nextAt   int64 // the time of the next step of an open session
 
 	pending  *logv1.Checkpoint // waits for the local sync with the number syncedBy; may be nil
 	syncedBy uint64
@@ -31,7 +31,7 @@ type checkpoints struct {
 }
 
 func (c *checkpoints) noteWrite(offset, length, region uint64) {
-	c.hasChanged = true
+	c.isNeeded = true
 	if c.nextLog != nil && !isLogged(c.nextLog, offset, length) {
 		c.nextLog = withRange(c.nextLog, offset, length, region)
 	}
@@ -55,16 +55,16 @@ func (w *Writer) takeCheckpoints() {
 	}
 
 	isDue := w.phase == open && w.now >= c.nextAt
-	isLastDue := w.phase == closing && c.hasChanged
+	isLastDue := w.phase == closing && c.isNeeded
 	if !isDue && !isLastDue {
 		return
 	}
 	c.nextAt = w.now + checkpointInterval
 
 	newest := w.label.Checkpoint
-	if c.hasChanged {
+	if c.isNeeded {
 		c.count++
-		c.hasChanged = false
+		c.isNeeded = false
 		c.pending = &logv1.Checkpoint{Epoch: w.order.Epoch, Count: c.count}
 		c.syncedBy = w.syncFile()
 		newest = c.pending
@@ -73,7 +73,7 @@ func (w *Writer) takeCheckpoints() {
 	}
 
 	// No write has followed the newest checkpoint, so a log that begins there is empty now.
-	if c.nextLog == nil && !c.hasChanged && !isEmptyLog(w.label.Log) {
+	if c.nextLog == nil && !c.isNeeded && !isEmptyLog(w.label.Log) {
 		c.nextLog = &logv1.ActivityLog{Since: newest}
 		c.nextLogSince = w.now
 	}
@@ -96,7 +96,7 @@ func (w *Writer) storeCheckpoint(checkpoint *logv1.Checkpoint) {
 		w.Fail(err)
 	case err != nil:
 		// The guest's next write repeats the store and gets its error, which may only mean that the disk is full.
-		c.hasChanged = true
+		c.isNeeded = true
 	}
 }
 
@@ -141,7 +141,7 @@ func (w *Writer) allCopiesHave(checkpoint *logv1.Checkpoint) bool {
 // hasLastCheckpoint reports whether a closing session has passed a checkpoint with all its writes to the counted copies.
 func (w *Writer) hasLastCheckpoint() bool {
 	c := &w.checkpoints
-	return !c.hasChanged && c.pending == nil && w.isMirrored(c.stored)
+	return !c.isNeeded && c.pending == nil && w.isMirrored(c.stored)
 }
 
 // storeLastLabel confirms the last checkpoint, and empties the log if all copies have that checkpoint.
@@ -160,5 +160,5 @@ func (w *Writer) storeLastLabel() error {
 func (w *Writer) hasCheckpointWork() bool {
 	c := &w.checkpoints
 	isUnconfirmed := isBefore(w.label.Confirmed, w.label.Checkpoint)
-	return c.hasChanged || c.pending != nil || isUnconfirmed || !isEmptyLog(w.label.Log)
+	return c.isNeeded || c.pending != nil || isUnconfirmed || !isEmptyLog(w.label.Log)
 }

@@ -49,6 +49,10 @@ const (
 	// stallTime is how long a mirror may make no progress before the writer reports that.
 	stallTime = 15 * second
 
+	// A read that has failed is repeated ever more rarely, because the guest may wait seconds for each attempt.
+	minRetryDelay = 15 * second
+	maxRetryDelay = 6 * 3600 * second
+
 	// checkpointInterval bounds how far a copy can go back in time and pass for one that has lost its power.
 	checkpointInterval = second
 	// holdTime is how long a region stays in the activity log after its last write, at least. Each return of a region

@@ -55,6 +55,11 @@ func (w *Writer) isOfSession(has *logv1.CopyLabel) bool {
 func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	l.adopted = false
 	l.checkpoint = nil
+	// Flushes have relied on this mirror, and it has lost some of them.
+	if l.counted && w.hasOpened {
+		l.drop()
+		return false
+	}
 	if w.isNewer(l, has) {
 		l.newer = has.Confirmed
 		return false
@@ -73,7 +78,7 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
 	hasConfirmedWrites := !has.Partial && !isBefore(has.Checkpoint, w.label.Confirmed)
 	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
-	mayStay := !w.hasOpened && hasConfirmedWrites && isQuick
+	mayStay := hasConfirmedWrites && isQuick
 	if l.counted && !mayStay {
 		l.drop()
 		return false
@@ -90,18 +95,32 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	return true
 }
 
-// isNewer reports whether a mirror has confirmed a checkpoint that the writer's history lacks. Then the writer's file,
-// or that of an earlier writer, has gone back in time.
+// isInHistory reports whether a checkpoint in a mirror's label is one that the writer's file has had, or includes.
+//
+// The writer's own checkpoint can't tell that. It grows with each session, also on a file that has gone back in time.
+// So the measure is the last checkpoint that the writer had while the mirror could get them.
+func (w *Writer) isInHistory(l *link, checkpoint *logv1.Checkpoint) bool {
+	switch {
+	case CompareEpochs(checkpoint.GetEpoch(), w.order.Epoch) == 0:
+		return !isBefore(w.label.Checkpoint, checkpoint)
+	case !l.peer.InSync && l.peer.LeftAt != nil:
+		return !isBefore(l.peer.LeftAt, checkpoint)
+	}
+	return !isBefore(w.base, checkpoint)
+}
+
+// isNewer reports whether a mirror has confirmed writes that the writer lacks. Then the writer's file, or that of an
+// earlier writer, has gone back in time.
 func (w *Writer) isNewer(l *link, has *logv1.CopyLabel) bool {
 	// A user has given up such writes, or this session has examined the mirror before.
-	if l.peer.Superseded || CompareEpochs(has.Confirmed.GetEpoch(), w.order.Epoch) >= 0 || w.isOfSession(has) {
+	if l.peer.Superseded || w.isOfSession(has) {
 		return false
 	}
-	// The writer's checkpoints have grown since the mirror left, and would hide the gap.
-	if !l.peer.InSync && l.peer.LeftAt != nil {
-		return isBefore(l.peer.LeftAt, has.Confirmed)
+	// No honest mirror has this, and the cluster would not accept it.
+	if CompareEpochs(has.Confirmed.GetEpoch(), w.order.Epoch) >= 0 {
+		return false
 	}
-	return isBefore(w.base, has.Confirmed)
+	return !w.isInHistory(l, has.Confirmed)
 }
 
 // areLogsComplete reports whether the activity logs of the writer and of a mirror have all writes that only one of them has.
@@ -110,5 +129,5 @@ func (w *Writer) areLogsComplete(l *link, has *logv1.CopyLabel) bool {
 	if l.peer.Superseded || own == nil || other == nil {
 		return false
 	}
-	return !isBefore(has.Checkpoint, own) && !isBefore(w.label.Checkpoint, other)
+	return !isBefore(has.Checkpoint, own) && w.isInHistory(l, other)
 }

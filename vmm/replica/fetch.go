@@ -69,14 +69,17 @@ func (w *Writer) hasValidVersion(l *link, offset, length uint64) bool {
 }
 
 func (w *Writer) startFetch(f *fetch) {
-	// A version that is known to be right comes before one that a user accepts.
-	for _, isCounted := range []bool{true, false} {
-		for _, l := range w.links {
-			if l.counted == isCounted {
-				f.sources = append(f.sources, l)
-			}
+	// A mirror that may have another version than the writer had is the last resort.
+	var lastResorts []*link
+	for _, l := range w.links {
+		if l.counted && !l.isDisputed(f.offset, f.length) {
+			f.sources = append(f.sources, l)
+		} else {
+			lastResorts = append(lastResorts, l)
 		}
 	}
+	f.sources = append(f.sources, lastResorts...)
+
 	w.fetches = append(w.fetches, f)
 	w.askNextSource(f)
 }

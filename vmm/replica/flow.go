@@ -12,6 +12,8 @@ const (
 	meterInterval = Timeout / 8
 	// maxFlushes bounds the syncs that a mirror may have to do before it answers the next flush.
 	maxFlushes = 3
+	// maxNewRegions does the same for the syncs of its activity log, which cost more than the bytes of a small write show.
+	maxNewRegions = 8
 )
 
 // load is an amount of work for a mirror's disk, in bytes.
@@ -37,6 +39,7 @@ func (m *meter) advance(now int64) {
 // flow is the part of a stream that limits what is sent.
 type flow struct {
 	backlog    uint64 // bytes of the unanswered messages
+	newRegions int    // unanswered writes with sent.isNewRegion
 	unsynced   load   // no answered flush covers this
 	sinceFlush load   // no sent flush covers this
 	meter      meter
@@ -44,6 +47,9 @@ type flow struct {
 
 func (f *flow) noteSent(s sent, chunk uint64) {
 	f.backlog += s.bytes
+	if s.isNewRegion {
+		f.newRegions++
+	}
 
 	switch s.kind {
 	case Write, Replace, Repair:
@@ -63,6 +69,13 @@ func (f *flow) noteSent(s sent, chunk uint64) {
 	}
 }
 
+func (f *flow) noteAnswered(s sent) {
+	f.backlog -= s.bytes
+	if s.isNewRegion {
+		f.newRegions--
+	}
+}
+
 func (f *flow) noteSynced(covered load) {
 	f.unsynced.guest -= covered.guest
 	f.unsynced.background -= covered.background
@@ -79,7 +92,7 @@ func (w *Writer) flushThreshold(l *link) uint64 { return max(w.limit(l)/8, 1) }
 
 // hasRoom reports whether a mirror can take a guest's write with length bytes of data now.
 func (w *Writer) hasRoom(l *link, length uint64) bool {
-	if l.backlog > w.config.Backlog {
+	if l.backlog > w.config.Backlog || l.newRegions >= maxNewRegions {
 		return false
 	}
 	// So little would cause no flush, and the write would wait for ever. A catch-up can't starve the guest either.

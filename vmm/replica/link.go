@@ -28,6 +28,8 @@ type link struct {
 	dirty   chunkSet // chunks to send
 	unknown chunkSet // chunks to compare
 	blocked chunkSet // chunks that the copy lacks, and that the writer has failed to read
+	// The blocked chunks are read again at retryAt. retryDelay has led to that time, and is 0 after a complete catch-up.
+	retryAt, retryDelay int64
 	// isInDoubt is set if the logs don't tell in which chunks the copy may rightly differ.
 	isInDoubt bool
 
@@ -76,8 +78,9 @@ type sent struct {
 	bytes          uint64
 	at             int64
 
-	fetch *fetch // for a Fetch
-	scrub *scrub // with fromScrub
+	isNewRegion bool   // the mirror must store its label before this write
+	fetch       *fetch // for a Fetch
+	scrub       *scrub // with fromScrub
 
 	// These fields are for flushes.
 	number     uint64            // the flush follows all missing data, and covers the writes up to this number; 0: it doesn't
@@ -221,7 +224,7 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 
 	s := l.unanswered[0]
 	l.unanswered = l.unanswered[1:]
-	l.backlog -= s.bytes
+	l.flow.noteAnswered(s)
 	l.silentSince = w.now
 	if s.origin == fromCatchUp {
 		l.catchingUp--
@@ -268,6 +271,7 @@ func (l *link) noteFlushed(s sent) {
 	if s.number != 0 {
 		l.whole = s.number
 		l.wasFlushedWhole = true
+		l.retryDelay = 0
 	}
 	if s.mark != 0 {
 		l.mark = s.mark

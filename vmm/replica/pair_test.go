@@ -26,6 +26,7 @@ type memoryCopy struct {
 	label         *logv1.CopyLabel
 	saved         []string // "OFFSET:DATA"
 	read, written int      // bytes
+	failedReads   int
 }
 
 func (c *memoryCopy) Size() (uint64, error) { return uint64(len(c.data)), nil }
@@ -33,6 +34,7 @@ func (c *memoryCopy) Size() (uint64, error) { return uint64(len(c.data)), nil }
 func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
 	data := c.data[offset:][:length]
 	if bytes.ContainsRune(data, '!') {
+		c.failedReads++
 		return nil, errBadBlock
 	}
 	c.read += len(data)
@@ -220,6 +222,8 @@ func (p *pair) deliver() {
 			number := p.syncs[0]
 			p.syncs = p.syncs[1:]
 			p.writer.Synced(number)
+		case p.proposal != nil && len(p.changes) > 1000:
+			p.t.Fatalf("the session proposes %v without an end", p.proposal.Kind)
 		case p.proposal != nil:
 			p.decide(p.proposal)
 		case len(p.queue) > 0 && !p.isCut && p.doneAt(p.queue[0]) <= p.now:

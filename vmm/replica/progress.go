@@ -10,9 +10,8 @@ import (
 type progress struct {
 	// leastWork is the lowest result of link.work so far, and advancedAt its time. An answer alone is no progress,
 	// because the guest may write faster, and a broken stream may undo it.
-	leastWork    uint64
-	advancedAt   int64
-	blockedSince int64 // the time at which link.blocked has got its first chunk
+	leastWork  uint64
+	advancedAt int64
 }
 
 // work returns a measure of what a mirror lacks. A comparison lowers it, even if the chunk must then be sent.
@@ -38,10 +37,6 @@ func (w *Writer) watchProgress(l *link) {
 	// The writes during a long absence must not count against the mirror when it is back.
 	if !l.up && w.now-l.silentSince > stallTime {
 		l.leastWork = math.MaxUint64
-	}
-	// The guest may have overwritten an unreadable block, or another copy may have become a source.
-	if w.now-l.blockedSince > stallTime {
-		l.blocked.moveTo(&l.unknown)
 	}
 }
 

@@ -174,6 +174,10 @@ func (w *Writer) repairWriter(l *link, s *scrub) {
 		s.fetching--
 		isCancelled := l.scrub != s
 		isReadByGuest := w.hasOpened && w.config.HasGuest
+		if data == nil && l.up { // the mirror can't read what it has just compared, and could repeat that for ever
+			s.differing.add(f.offset, f.length)
+			return
+		}
 		if data == nil || isCancelled || isReadByGuest || w.phase > closing {
 			s.unverified.add(f.offset, f.length)
 			return

@@ -36,8 +36,10 @@ func (w *Writer) updateLinks() {
 		if l.peer.InSync && !peer.InSync {
 			l.drop()
 		}
+		if peer.FillsUnreadable && !l.peer.FillsUnreadable {
+			l.retryAt = w.now
+		}
 		w.setPeer(l, peer)
-		l.blocked.moveTo(&l.unknown) // the order may name a new source
 	}
 	w.storeMembers() // one log entry can drop a copy and remove it
 }

@@ -200,6 +200,7 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 	if err := w.endIfShrunk(); err != nil {
 		return err
 	}
+	isNewRegion := !isLogged(w.label.Log, offset, length)
 	if err := w.logRange(offset, length, w.config.Region); err != nil {
 		return err
 	}
@@ -209,9 +210,13 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 	err := w.file.Write(offset, length, data)
 	for _, l := range w.links {
 		if err == nil && w.getsWrites(l) {
-			w.send(l, Message{Kind: Write, Offset: offset, Length: length, Data: data}, sent{origin: fromGuest})
+			m := Message{Kind: Write, Offset: offset, Length: length, Data: data}
+			w.send(l, m, sent{origin: fromGuest, isNewRegion: isNewRegion})
 		} else {
 			l.dirty.add(offset, length)
+		}
+		if l.blocked.overlaps(offset, length) { // the write may have replaced the bad block
+			l.retryAt = min(l.retryAt, w.now+minRetryDelay)
 		}
 	}
 	w.step()
@@ -296,6 +301,7 @@ func (w *Writer) Tick(now int64) {
 		l.meter.advance(now)
 		w.checkDeadlines(l)
 		w.watchProgress(l)
+		l.retryBlocked(now)
 	}
 	w.step()
 }
@@ -327,7 +333,7 @@ func (w *Writer) step() {
 	if w.phase == reconciling && w.mayOpen() {
 		w.enter(open)
 		w.hasOpened = true
-		w.checkpoints.hasChanged = true // the file has writes after its checkpoint, if the last session has crashed
+		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
 		w.effects.Open()
 	}
 	w.takeCheckpoints()

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
@@ -531,4 +532,71 @@ func TestActivityLogKeepsEachRangeWhateverTheSize(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestMirrorThatClaimsToBeNewerUnderAGuestIsDropped(t *testing.T) {
+	p := startPair(t)
+	p.run(3 * second)
+	earlierEpoch := &logv1.Incarnation{Index: p.order.Epoch.Index - 1}
+	p.mirror.label = &logv1.CopyLabel{Confirmed: &logv1.Checkpoint{Epoch: earlierEpoch, Count: 1 << 63}}
+	p.writer.Disconnected(p.peer.Id)
+
+	p.write(0, "n")
+	p.flush()
+
+	if !slices.Contains(p.changes, "DROP") || p.isEnded {
+		t.Errorf("the session has proposed %v, and has ended with %v", p.changes, p.err)
+	}
+}
+
+// Each failed read may take seconds, in which the guest waits.
+func TestUnreadableBlockIsReadRarely(t *testing.T) {
+	p := startPair(t)
+	p.dropMirror()
+	p.write(0, "nnnn")
+	p.own.data[3] = '!'
+
+	p.isCut = false
+	for range 60 {
+		p.run(60 * second)
+		p.reorder()
+	}
+
+	if p.own.failedReads > 20 {
+		t.Errorf("%d reads have failed in an hour", p.own.failedReads)
+	}
+}
+
+// Each new region costs the mirror a sync of its label.
+func TestScatteredWritesKeepASlowMirrorInSync(t *testing.T) {
+	p := newPair(t, smallConfig, strings.Repeat("o", 400))
+	p.start()
+	p.messageTime = tick
+
+	for region := range 100 {
+		p.write(4*region, "n")
+	}
+	p.flush()
+
+	p.wantChanges("OPEN")
+}
+
+// The mirror got a log in a history that the writer has lost, and has not joined the set.
+func TestLogOfALostHistoryIsNotBelieved(t *testing.T) {
+	p := newPair(t, smallConfig, old)
+	putBack := p.own.snapshot()
+	p.start()
+	p.write(0, "fr")
+	p.stop()
+	p.mirror.label.Confirmed = nil
+	putBack()
+	p.isCut = true
+	p.start()
+	p.run(3 * second)
+
+	p.isCut = false
+	p.awaitInSync()
+
+	p.wantContent(old, old)
+	p.wantSaved(p.mirror, "0:fr")
 }

@@ -111,9 +111,13 @@ func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
 		return v.startConversion(r)
 	}
 
-	// Zeros would hide the loss. The report has the fault, and the receiver of a mirror starts again with an empty label.
-	if errors.Is(v.checkCopy(o), replica.ErrShrunk) {
+	// Zeros would hide the loss of a file that has shrunk. The report has that fault, and the receiver of a mirror
+	// starts again with an empty label.
+	switch err := v.checkCopy(o); {
+	case errors.Is(err, replica.ErrShrunk):
 		return nil
+	case err != nil && !errors.Is(err, replica.ErrOutdated):
+		return err
 	}
 	return v.grow(o)
 }
@@ -159,16 +163,13 @@ func (v *Volumes) syncServers() {
 	var wants []blockserver.Want
 	for uid, o := range orders {
 		r, err := v.readRecord(uid)
-		isWritten := slices.Contains(slices.Collect(maps.Values(v.open[uid])), true)
-		switch {
-		case err == nil && r.Copy != o.Copy:
+		if err == nil && r.Copy != o.Copy {
 			delete(orders, uid)
-		case err != nil, !v.isRaw(r), v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
-		case !isMirror(o) && !isWritten && replica.NeedsSession(o.Replication) && v.checkCopy(o) != nil: // the session would end at once
-		case isMirror(o) && (!isWritten || v.guests[uid] != nil && !v.guests[uid].isActive), !isWritten && replica.NeedsSession(o.Replication):
-			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: o})
-		default:
-			wants = append(wants, blockserver.Want{Volume: uid, Order: o, IsIdle: true})
+			continue
+		}
+		isUsable := err == nil && v.isRaw(r) && v.busy[uid] == "" && blockserver.HasLabel(v.dirOf(uid))
+		if isUsable {
+			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: o, IsIdle: !v.needsServer(o)})
 		}
 	}
 	for uid, g := range v.guests {
@@ -177,6 +178,18 @@ func (v *Volumes) syncServers() {
 		}
 	}
 	v.servers.Set(wants)
+}
+
+// needsServer reports whether a copy needs a receiver, or a session without a guest.
+func (v *Volumes) needsServer(o *logv1.VolumeOrder) bool {
+	isWritten := slices.Contains(slices.Collect(maps.Values(v.open[o.Uid])), true)
+	if isMirror(o) {
+		guest := v.guests[o.Uid]
+		isMoving := guest != nil && !guest.isActive
+		return !isWritten || isMoving
+	}
+	// A session on a file that can't be believed would end at once.
+	return !isWritten && replica.NeedsSession(o.Replication) && v.checkCopy(o) == nil
 }
 
 // openCopy completes the disk of a VM for a volume that has a label, and gives a writing guest a block server.

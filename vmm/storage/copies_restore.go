@@ -40,12 +40,7 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		if st, err := os.Stat(from); err == nil && uint64(st.Size()) > m.Volume.SizeMib<<20 {
 			return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", m.Disk, st.Size(), m.Volume.SizeMib)
 		}
-		to := filepath.Join(tmp, m.Volume.Uid)
-		if err := hostfs.CopyFile(ctx, from, to); err != nil {
-			return err
-		}
-		// The disk may have grown after the snapshot, and a smaller file would count as lost.
-		if err := os.Truncate(to, int64(m.Volume.SizeMib)<<20); err != nil {
+		if err := hostfs.CopyFile(ctx, from, filepath.Join(tmp, m.Volume.Uid)); err != nil {
 			return err
 		}
 	}
@@ -69,7 +64,7 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		}
 	}()
 	for _, m := range mounts {
-		if err := blockserver.MarkChanged(ctx, v.dirOf(m.Volume.Uid), m.Volume.SizeMib<<20); err != nil {
+		if err := v.prepareReplacement(ctx, m.Volume.Uid, filepath.Join(tmp, m.Volume.Uid)); err != nil {
 			return err
 		}
 	}
@@ -77,6 +72,25 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		return err
 	}
 	return v.finishReplacement(dir)
+}
+
+// prepareReplacement prepares a reserved volume, and the file at a path, for the replacement of the volume's file.
+func (v *Volumes) prepareReplacement(ctx context.Context, uid, path string) error {
+	present, err := os.Lstat(v.DiskPath(uid))
+	if err != nil {
+		return err
+	}
+	next, err := os.Lstat(path)
+	if err != nil {
+		return err
+	}
+
+	// The disk may have grown after the snapshot, and a smaller file would count as lost.
+	size := max(present.Size(), next.Size())
+	if err := errors.Join(os.Truncate(path, size), durable.SyncFile(path)); err != nil {
+		return err
+	}
+	return blockserver.MarkChanged(ctx, v.dirOf(uid), uint64(size))
 }
 
 // reserveAlone reserves all volumes and ends their sessions, or returns why the file of one can't be replaced now.

@@ -26,6 +26,7 @@ func diskError(err error) error {
 type copyFile struct {
 	disk, label *os.File
 	saved       *os.File // the archive of saved.go; nil if the daemon has failed to open it
+	savedBytes  int64    // its size after the last entry of this process
 	fd          int      // of disk, which is never closed
 	labelNumber uint64   // of the newest slot
 	stored      *logv1.CopyLabel

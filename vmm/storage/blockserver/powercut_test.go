@@ -136,7 +136,7 @@ func TestSavedRegionSurvivesPowerCut(t *testing.T) {
 	archive, err := openSaved(saved)
 	check(t, err)
 
-	check(t, (&copyFile{saved: archive}).Save(4096, 5, []byte("loser")))
+	check(t, (&copyFile{saved: archive, fd: int(archive.Fd())}).Save(4096, 5, []byte("loser")))
 	check(t, archive.Close())
 	r.powerCycle()
 

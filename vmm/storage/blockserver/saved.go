@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/storage/nbd"
 )
 
 // The versions that a copy loses are appended to a tar archive, because a block server has only descriptors, and users
@@ -22,11 +24,14 @@ import (
 //
 // The archive has no end marker, which tar does not require. An empty file is an empty archive.
 
-const tarBlock = 512
+const (
+	tarBlock = 512
+	maxEntry = tarBlock + nbd.MaxData
+)
 
 // openSaved opens the archive at a path, and creates it durably if it is missing.
 func openSaved(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_NOFOLLOW, 0)
+	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if !errors.Is(err, os.ErrNotExist) {
 		return f, err
 	}
@@ -37,7 +42,7 @@ func openSaved(path string) (*os.File, error) {
 	if err := durable.WriteFile(path, nil, 0o600); err != nil {
 		return nil, err
 	}
-	return os.OpenFile(path, os.O_WRONLY|unix.O_NOFOLLOW, 0)
+	return os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
 }
 
 func (f *copyFile) Save(offset, length uint64, data []byte) error {
@@ -49,17 +54,62 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 		return err
 	}
 
-	// A user may have emptied the archive, so its size is not remembered.
-	var st unix.Stat_t
-	if err := unix.Fstat(int(f.saved.Fd()), &st); err != nil {
+	end, err := f.endOfSaved()
+	if err != nil {
 		return diskError(err)
 	}
-	end := (st.Size + tarBlock - 1) / tarBlock * tarBlock
-	if _, err := f.saved.WriteAt(entry, end); err != nil {
-		return diskError(errors.Join(err, f.saved.Truncate(st.Size))) // half an entry would hide the later ones
+	// Otherwise a hostile writer could fill the disk of this host.
+	size, err := f.Size()
+	if err != nil {
+		return err
 	}
+	if uint64(end) > 2*size+maxEntry {
+		return diskError(errors.New("the saved regions have twice the size of the volume; 'blixard disk list --left' shows what to delete"))
+	}
+
+	if _, err := f.saved.WriteAt(entry, end); err != nil {
+		return diskError(err)
+	}
+	f.savedBytes = end + int64(len(entry))
 	return syncFile(f.saved)
 }
+
+// endOfSaved returns the offset for the next entry. It removes half an entry, which would hide all later ones from tar.
+func (f *copyFile) endOfSaved() (int64, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(int(f.saved.Fd()), &st); err != nil {
+		return 0, err
+	}
+	// The size differs at the first call, after a failure, and after a user has emptied the archive.
+	if st.Size == f.savedBytes {
+		return st.Size, nil
+	}
+
+	end := completeLength(io.NewSectionReader(f.saved, 0, st.Size))
+	if st.Size-end > maxEntry { // no torn entry, but damage, after which a user may still find data
+		return wholeBlocks(st.Size), nil
+	}
+	return end, f.saved.Truncate(end)
+}
+
+// completeLength returns the length of the complete entries at the start of an archive.
+func completeLength(file *io.SectionReader) (length int64) {
+	archive := tar.NewReader(file)
+	for {
+		header, err := archive.Next()
+		if err != nil {
+			return length
+		}
+		start, _ := file.Seek(0, io.SeekCurrent) // never fails
+		end := start + wholeBlocks(header.Size)
+		if end > file.Size() {
+			return length
+		}
+		length = end
+	}
+}
+
+func wholeBlocks(bytes int64) int64 { return (bytes + tarBlock - 1) / tarBlock * tarBlock }
 
 func encodeSaved(now time.Time, offset, length uint64, data []byte) ([]byte, error) {
 	name := fmt.Sprintf("%s/offset-%d-length-%d", now.Format("20060102T150405Z"), offset, length)

@@ -42,12 +42,14 @@ func TestTarReadsSavedRegions(t *testing.T) {
 	archive, err := openSaved(file)
 	check(t, err)
 	defer archive.Close()
-	f := &copyFile{saved: archive}
+	f := &copyFile{saved: archive, fd: int(archive.Fd())}
 
 	check(t, f.Save(0, 7, []byte("deleted")))
 	check(t, os.Truncate(file, 0)) // as 'disk delete' does
 	check(t, f.Save(4096, 5, []byte("first")))
 	check(t, f.Save(8192, 1<<20, nil))
+	check(t, f.Save(0, 4000, make([]byte, 4000)))
+	check(t, os.Truncate(file, f.savedBytes-2000)) // as a power cut does
 	check(t, f.Save(4096, 6, []byte("second")))
 
 	out, err := exec.Command("tar", "-xOf", file).CombinedOutput()

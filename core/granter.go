@@ -152,7 +152,7 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 		facts = nil
 	}
 	ready := l.state.Unrecorded(m.NodeId, m.Prepared)
-	volumes := l.state.UnrecordedVolumes(m.NodeId, m.Volumes)
+	volumes := l.state.UnrecordedVolumesAt(m.NodeId, m.Volumes, l.loggedTime())
 	kept, missing := m.SnapshotsKept, m.SnapshotsMissing
 	if !l.state.AwaitsKept(m.NodeId, kept, missing) {
 		kept, missing = 0, nil

@@ -28,6 +28,9 @@ func copySite(s *State) copies.Site {
 		HasAllReports: func() bool {
 			return len(usage.First(catalog.Find[*logv1.Node](&s.catalog, "", catalog.Searching), 1)) == 0
 		},
+		BusyOn: func(node uint64) []*logv1.ClusterVolume {
+			return slices.DeleteFunc(s.copiesOf(node), func(v *logv1.ClusterVolume) bool { return !copies.IsBusy(copies.On(v, node).Mirror) })
+		},
 	}
 }
 
@@ -44,6 +47,12 @@ func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 		g.Target = vm.Migration.Other.NodeId
 	}
 	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
+	g.IsPaused = vm.GetPaused()
+	for user, readOnly := range s.VolumeUses(v.Uid) {
+		if readOnly && user.Placement != nil && !user.Deallocated {
+			g.HasReader = true
+		}
+	}
 	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib, avoided) }
 	return g, vm
 }
@@ -83,6 +92,16 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64, avoidedZones []string) ite
 func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 	site, op := copySite(s), &logv1.RepairCopiesOp{}
 	site.Now, site.Index = now, site.Index+1
+
+	// Many volumes may wait for the same host, whose copies are listed only once.
+	busy, findBusy := map[uint64][]*logv1.ClusterVolume{}, site.BusyOn
+	site.BusyOn = func(node uint64) []*logv1.ClusterVolume {
+		if _, isKnown := busy[node]; !isKnown {
+			busy[node] = findBusy(node)
+		}
+		return busy[node]
+	}
+
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
 		if v := s.Volume(name); !site.IsAtRest(v, s.VolumeUses(v.Uid)) {
 			if g, _ := groupOf(s, v); slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
@@ -124,10 +143,7 @@ func repairCopies(tx *tx) {
 			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
 				g, _ := groupOf(tx.State, v)
 				for _, e := range copySite(tx.State).Plan(g) {
-					hasMoved := e.Volume.NodeId != tx.Volume(e.Volume.Name).NodeId
-					if storeEdit(tx, e); hasMoved {
-						tx.notifyVolumeUsers(e.Volume)
-					}
+					storePlanned(tx, e)
 				}
 				for vm := range tx.VolumeUses(v.Uid) {
 					vms = append(vms, vm.Name)
@@ -141,6 +157,36 @@ func repairCopies(tx *tx) {
 			}
 		}
 	}
+}
+
+// storePlanned stores a result of Plan, and passes it on to the VMs that use the volume.
+func storePlanned(tx *tx, e *copies.Edit) {
+	v, old := e.Volume, tx.Volume(e.Volume.Name)
+	storeEdit(tx, e)
+
+	hasNewWriter := v.NodeId != old.NodeId || v.Status.GetFault() != old.Status.GetFault()
+	if hasNewWriter {
+		tx.notifyVolumeUsers(v)
+	}
+	if e.MustRestartGuest {
+		restartForRepair(tx, v)
+	}
+}
+
+// restartForRepair restarts the VM that writes a volume. A stopped VM stays stopped, and its host repairs without a guest.
+func restartForRepair(tx *tx, v *logv1.ClusterVolume) {
+	vm, _ := usersOf(tx.State, v)
+	if vm.GetPlacement().GetNodeId() != v.NodeId || isBeingRemoved(vm) {
+		return
+	}
+	if !vm.Run || records.HasFinished(vm) || vm.Placement.Held {
+		return
+	}
+
+	vm = copyVM(vm)
+	vm.Placement.Starts++
+	tx.putAssignment(vm, copyNode(tx.Node(v.NodeId)))
+	tx.addEvent("VMRestartOrdered", vm.Name, v.Node, text.RestartsForRepair.With(v.Name))
 }
 
 // storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.
@@ -270,12 +316,11 @@ func editReplicated(tx *tx, names []string, change func(*copies.Edit)) {
 }
 
 // observeCopy returns a replicated volume as a host's report leaves it, or nil if the report changes nothing.
-func observeCopy(s *State, node uint64, r *logv1.VolumeReport, revision uint64) *copies.Edit {
-	v := s.VolumeByUID(r.Uid)
+func observeCopy(site copies.Site, node uint64, r *logv1.VolumeReport, revision uint64) *copies.Edit {
+	v := site.Volume(r.Uid)
 	if v.GetReplication() == nil {
 		return nil
 	}
-	site := copySite(s)
 	site.Index = max(site.Index, v.OrderRevision+1) // outside of Apply, the result must differ too
 	e := site.Edit(v)
 	if e.Observe(node, r, revision); !e.IsChanged() {

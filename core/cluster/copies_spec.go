@@ -234,6 +234,41 @@ func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
 	return volumeResponse(tx.Volume(v.Name))
 }
 
+// verifyVolume orders the comparison of the current copies of a volume.
+func verifyVolume(tx *tx, op *logv1.VerifyVolumeOp) *logv1.Response {
+	v := tx.Volume(op.Name)
+	if v == nil {
+		return noVolume(op.Name)
+	}
+
+	e := copySite(tx.State).Edit(v)
+	if err := e.Verify(); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	storeEdit(tx, e)
+	return volumeResponse(tx.Volume(v.Name))
+}
+
+// repairVolume orders that the copies of a volume get the version of one host where they differ.
+func repairVolume(tx *tx, op *logv1.RepairVolumeOp) *logv1.Response {
+	v, from := tx.Volume(op.Name), tx.NodeByName(op.From)
+	if v == nil {
+		return noVolume(op.Name)
+	}
+	if from == nil {
+		return noNode(op.From)
+	}
+
+	g, _ := groupOf(tx.State, v)
+	e := copySite(tx.State).Edit(v)
+	if err := e.Repair(g, from); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	storeEdit(tx, e)
+	repairCopies(tx)
+	return volumeResponse(tx.Volume(v.Name))
+}
+
 // renewOwnVolumes replaces the named disks of vm whose volumes are lost with empty ones. The caller must store the modified vm.
 func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) *logv1.Response {
 	if node := tx.Node(vm.Placement.GetNodeId()); node != nil && len(names) > 0 {

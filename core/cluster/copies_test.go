@@ -70,6 +70,12 @@ func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.SetChange {
 		return c
 	}
 	for _, p := range o.Peers {
+		if p.Verification != nil && !isUnresponsive(s.Node(p.Id.NodeId)) {
+			c.Kind = logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED
+			c.Id = p.Id
+			c.Verification = p.Verification.Id
+			return c
+		}
 		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Id.NodeId)); belongs != p.InSync {
 			if c.Kind, c.Id = logv1.SetChangeKind_SET_CHANGE_KIND_DROP, p.Id; belongs {
 				c.Kind = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
@@ -141,7 +147,7 @@ func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 
 func TestOnlyTheSessionChangesTheSetWithItsVersion(t *testing.T) {
 	for name, spoil := range map[string]func(*logv1.SetChange){
-		"an old version":  func(c *logv1.SetChange) { c.Version-- },
+		"a version from before the mirror has joined": func(c *logv1.SetChange) { c.Version = 1 },
 		"another session": func(c *logv1.SetChange) { c.SessionKey = keyFor("other") },
 		"another file":    func(c *logv1.SetChange) { c.Id.Copy++ },
 	} {

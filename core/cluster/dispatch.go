@@ -139,6 +139,10 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return setCopies(tx, op.SetCopies), true
 	case *logv1.Command_RecoverVolume:
 		return recoverVolume(tx, op.RecoverVolume), true
+	case *logv1.Command_VerifyVolume:
+		return verifyVolume(tx, op.VerifyVolume), true
+	case *logv1.Command_RepairVolume:
+		return repairVolume(tx, op.RepairVolume), true
 	case *logv1.Command_RepairCopies:
 		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
 		return nil, true

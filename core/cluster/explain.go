@@ -61,7 +61,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		out.Verdicts = append(out.Verdicts, v)
 		return hosts != maxHosts
 	})
-	survival := copySite(s).Describe(vm, HostLossRisk(s, vm))
+	survival := copySite(s).Describe(vm, HostLossRisk(s, vm)) + copySite(s).DescribeFaults(vm)
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
 	if refusal := admitStart(s, copyVM(vm), nil); refusal != nil && !vm.Deleting {
 		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))

@@ -68,7 +68,7 @@ func TestSearchNoticesVanishedCopyWithoutOrder(t *testing.T) {
 	report := s.reportOf("bee")
 	report.Volumes = s.UnrecordedVolumes(s.id("bee"), &logv1.VolumeInventory{Sequence: 1000})
 	wantEqual(t, len(report.Volumes.GetChanged()), 1)
-	wantEqual(t, observeCopy(s.State, s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
+	wantEqual(t, observeCopy(copySite(s.State), s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
 }
 
 func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {

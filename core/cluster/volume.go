@@ -448,10 +448,17 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 // UnrecordedVolumes returns the differences between a host's inventory and the state, or nil if they
 // agree. The leader proposes them for applyVolumeNews.
 func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv1.VolumeNews {
+	return s.UnrecordedVolumesAt(node, inv, s.meta.LoggedTime)
+}
+
+// UnrecordedVolumesAt is UnrecordedVolumes at a later logged time, at which the checkpoint of a session may be due.
+func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now uint64) *logv1.VolumeNews {
 	h := s.Node(node).GetHost()
 	if inv == nil || h == nil || inv.Sequence <= h.VolumeSequence {
 		return nil
 	}
+	site := copySite(s)
+	site.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
 	seen := map[string]bool{}
 	for _, r := range inv.Volumes {
@@ -464,7 +471,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
 		switch {
-		case observeCopy(s, node, r, inv.Revision) != nil:
+		case observeCopy(site, node, r, inv.Revision) != nil:
 			news.Changed = append(news.Changed, r)
 		case copies.On(v, node) != nil:
 			if c := copies.On(v, node); inv.Revision >= c.OrderRevision && copyGone(c, r) {
@@ -491,7 +498,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 		return true
 	})
 	for v := range Find[*logv1.ClusterVolume](s, "", catalog.Searching) { // without an order, a host does not report a copy as absent
-		if r := (&logv1.VolumeReport{Uid: v.Uid, Absent: true}); !seen[v.Uid] && v.NodeId != node && observeCopy(s, node, r, inv.Revision) != nil {
+		if r := (&logv1.VolumeReport{Uid: v.Uid, Absent: true}); !seen[v.Uid] && v.NodeId != node && observeCopy(site, node, r, inv.Revision) != nil {
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -526,11 +533,15 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
+
 		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
 		}
 	case lacksData:
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+		if r.Replication.GetLabel().GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
+			st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
+		}
 	case r.Error != "":
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
 	case r.SizeMib < v.Spec.SizeMib:
@@ -553,11 +564,13 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		return
 	}
 	n.Host.VolumeSequence = news.Sequence
+	site := copySite(tx.State)
+	site.WallTime = tx.wallTime()
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
 		isStale := old == nil || copies.IsStaleInventory(old, news.Revision)
-		if e := observeCopy(tx.State, n.Id, r, news.Revision); e != nil {
+		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
 			storeEdit(tx, e)
 			old = e.Volume
 		}
@@ -578,6 +591,11 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		}
 		if tx.putRecord(volumeKey(v.Name), v); v.Replication != nil && v.Status.Phase != old.Status.Phase {
 			tx.retryPending() // a VM can start beside a writer whose file has returned
+		}
+		hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
+		if hasGoneBack && v.Replication != nil {
+			writer, _ := usersOf(tx.State, v)
+			tx.addEvent("CopyOutdated", writer.GetName(), n.Name, text.CopyOutdated.With(v.Name, n.Name))
 		}
 		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
 		case v.Status.Made && !old.Status.GetMade():

@@ -6,12 +6,15 @@
 //	                          └───────Drop────────┘  └─────────────────────┘
 //
 // These rules keep each write that a guest was told is durable:
-//   - Only the writer's session adds a copy to the set or drops one, and only with the set's current version.
-//     The cluster itself drops only a copy whose file or host is gone.
+//   - Only the writer's session adds a copy to the set, and only with the set's current version.
+//   - The cluster itself drops only a copy whose file or host is gone, or whose file lacks data. When a session begins,
+//     it also drops those whose hosts don't respond.
+//   - Each copy in the set has had Replication.confirmed, so a copy with an earlier checkpoint has gone back in time.
 //   - Only a copy in the set becomes the writer, and only while no instance can use the volume.
 //   - A copy that may have newer data than the writer loses its record. The host then keeps the file as a left-behind disk.
 //   - A snapshot replaces the writer's file only after all mirrors have left the set.
 //   - A copy is removed only when it is outside the set, and the set has enough others. The disks of a VM give up a host together.
+//   - A copy that differs from the writer is never removed, and is repaired only at a user's request.
 //
 // The package does no I/O, and modifies no record that it is given.
 package copies

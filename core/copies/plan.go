@@ -5,6 +5,8 @@ import (
 	"iter"
 	"slices"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -27,6 +29,10 @@ type Site struct {
 	Unsettled bool
 	// HasAllReports reports whether each host has listed its files since a restore.
 	HasAllReports func() bool
+	// BusyOn returns the volumes that have a mirror on a host for which IsBusy is true.
+	BusyOn func(node uint64) []*logv1.ClusterVolume
+	// WallTime is that of the entry. Only Observe needs it.
+	WallTime *timestamppb.Timestamp
 	// planned has the earlier edits of a plan, whose reservations the nodes don't show yet.
 	planned []*Edit
 }
@@ -44,6 +50,10 @@ type Group struct {
 	IsAnchored bool
 	// IsRestoring is the result of the function with that name.
 	IsRestoring bool
+	// HasReader is set if an instance may have one of the volumes open for reading only.
+	HasReader bool
+	// IsPaused is set if a user has paused the VM.
+	IsPaused bool
 	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first. None is in an avoided zone.
 	Candidates func(mib uint64, avoidedZones []string) iter.Seq[*logv1.Node]
 }
@@ -68,12 +78,21 @@ func responds(n *logv1.Node) bool {
 // users is the argument of Writer.
 func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
+	needsStep := func(c *logv1.VolumeCopy) bool {
+		m := c.Mirror
+		return !staysInSet(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId)
+	}
+
 	r := v.Replication
-	return r == nil || v.Deleting || !r.Searching && !r.Restoring && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
-		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY && !s.isApart(v, users) &&
-		!slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-			return !c.Mirror.GetInSync() || c.Mirror.Retiring || c.Mirror.AbsentSince != 0 || c.Mirror.Error != "" || !isSteady(c.NodeId)
-		})
+	switch {
+	case r == nil || v.Deleting:
+		return true
+	case r.Searching || r.Restoring, r.RecoverFrom != 0 || r.RepairFrom != 0:
+		return false
+	case !isSteady(v.NodeId) || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+		return false
+	}
+	return len(v.Copies) == Wanted(v)-1 && !s.isApart(v, users) && !slices.ContainsFunc(v.Copies, needsStep)
 }
 
 // isApart reports whether a user of a volume, or other data of that VM, is on another host than the volume's writer.
@@ -93,7 +112,9 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSet(v), v.NodeId)
 	return hasWriter && !v.Replication.GetRestoring() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
-		return responds(s.Node(c.NodeId)) && (c.Removing || m != nil && m.Error == "" && (!m.InSync || m.Retiring))
+		canProgress := m != nil && !isFailing(m) && m.Condition != writerUnreadable
+		isChanging := canProgress && !staysInSet(m)
+		return responds(s.Node(c.NodeId)) && (c.Removing || isChanging)
 	})
 }
 
@@ -131,7 +152,9 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	hosts := s.chooseHosts(g, bound)
 	needed := s.neededHosts(bound, hosts)
 	for _, e := range bound {
+		e.continueRepair(g)
 		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
+		e.queueCatchUps()
 	}
 	return edits
 }
@@ -166,7 +189,7 @@ func (e *Edit) trackAbsence() {
 		case m == nil:
 		case !isMember(n):
 			e.forget(c.NodeId)
-		case responds(n) && m.Error == "":
+		case responds(n) && !isFailing(m):
 			m.AbsentSince = 0
 		case m.AbsentSince == 0:
 			m.AbsentSince = max(e.site.Now, 1)
@@ -271,7 +294,7 @@ func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	isActive := n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 	if m := On(v, n.GetId()).GetMirror(); m != nil {
-		return isActive && m.Error == "" || !s.isAbsentTooLong(m)
+		return (isActive && !isFailing(m)) || !s.isAbsentTooLong(m)
 	}
 	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= reserve.VolumeMiB(v)
 }
@@ -361,11 +384,17 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	isCreating := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		return c.Mirror != nil && !c.Mirror.Made && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
 	})
-	for _, c := range v.Copies {
+	for _, c := range slices.Clone(v.Copies) {
 		switch m := c.Mirror; {
 		case m == nil || v.Replication.RecoverFrom == c.NodeId:
+		case staysInSet(m) && v.Replication.RepairFrom != 0: // the repair may need it
 		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v),
 			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
+			if len(m.Differences) > 0 { // the mirror may have the only good version
+				e.addEvent("CopyRemoved", c.NodeId, text.CopyKept)
+				e.forget(c.NodeId)
+				continue
+			}
 			e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
 			e.remove(c)
 		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -13,18 +14,31 @@ import (
 const (
 	keyBytes      = 32
 	maxErrorBytes = 400
+
+	// confirmedInterval is how often the checkpoint of a running session is stored.
+	confirmedInterval = uint64(10 * time.Minute)
+)
+
+// The faults of a file that lacks data.
+const (
+	shrunk   = logv1.FileFault_FILE_FAULT_SHRUNK
+	outdated = logv1.FileFault_FILE_FAULT_OUTDATED
 )
 
 // Observe applies a host's report about its copy, which is untrusted. revision is that of the orders which
 // the host had carried out. The status of the writer's copy is left to the caller.
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	v, c := e.Volume, On(e.Volume, node)
+	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
+
 	switch {
 	case v.Replication == nil || v.Deleting:
 	case v.Replication.Searching:
 		e.updateFound(node, r)
-	case v.NodeId == node && !r.Absent && r.Copy == v.Copy && revision >= v.OrderRevision:
+	case isFromWriter && revision >= v.OrderRevision:
 		e.observeWriter(r.Replication)
+	case isFromWriter:
+		e.decideLate(r.Replication.GetChange())
 	case c.GetMirror() != nil && revision >= c.OrderRevision:
 		e.observeMirror(c, r)
 	}
@@ -35,52 +49,86 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport) {
 	if len(r.GetKey()) == keyBytes {
 		v.Replication.Key = r.Key
 	}
-	for _, p := range r.GetProgress() {
-		if c := On(v, p.GetId().GetNodeId()); c.GetMirror() != nil && c.Copy == p.Id.Copy && !c.Mirror.InSync {
-			c.Mirror.Percent = min(p.Percent, 100)
-		}
+
+	e.followProgress(r.GetProgress())
+	e.noteHealed(r.GetHealed())
+
+	if r.GetChange().GetVersion() == v.OrderRevision {
+		e.decide(r.GetChange())
+	} else {
+		e.decideLate(r.GetChange())
 	}
-	if change := r.GetChange(); change.GetVersion() == v.OrderRevision && len(change.GetSessionKey()) == keyBytes {
-		e.changeSet(change)
+
+	// A session takes a checkpoint each second, which must not become a log entry each second.
+	confirmed := r.GetLabel().GetConfirmed()
+	isOfNewSession := replica.CompareEpochs(confirmed.GetEpoch(), v.Replication.Confirmed.GetEpoch()) != 0
+	isDue := e.site.Now >= v.Replication.ConfirmedAt+confirmedInterval
+	if !r.GetInSession() || isOfNewSession || isDue {
+		e.raiseConfirmed(confirmed)
 	}
 }
 
-// changeSet decides a proposal with the current version. The new version tells the session the result.
-func (e *Edit) changeSet(change *logv1.SetChange) {
-	v, r := e.Volume, e.Volume.Replication
-	isOpen := change.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN
-	if !isOpen && !bytes.Equal(change.SessionKey, r.SessionKey) {
+// raiseConfirmed stores a checkpoint that all copies in the set have had, if it is later than the stored one.
+func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
+	r := e.Volume.Replication
+	if replica.CompareCheckpoints(confirmed, r.Confirmed) <= 0 {
 		return
 	}
-	e.Reorder()
-	c := On(v, change.GetId().GetNodeId())
-	switch m := c.GetMirror(); {
-	case isOpen:
-		r.Epoch, r.SessionKey = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}, change.SessionKey
-	case m == nil || !replica.SameCopy(change.Id, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}):
-	case change.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD && m.Made && !m.InSync:
-		m.InSync, m.Percent = true, 0
-		e.addEvent("CopyAdded", c.NodeId, text.CopyAdded)
-	case change.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_DROP && m.InSync:
-		if m.InSync = false; !m.Retiring {
-			e.addEvent("CopyDropped", c.NodeId, text.CopyDropped)
-		}
+	// No copy could ever reach a checkpoint of a session that has not begun.
+	if replica.CompareEpochs(confirmed.GetEpoch(), r.Epoch) > 0 {
+		return
 	}
+
+	r.Confirmed = confirmed
+	r.ConfirmedAt = e.site.Now
+	e.Reorder()
+}
+
+// noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
+func (e *Edit) noteHealed(healed []*logv1.CopyID) {
+	v, r := e.Volume, e.Volume.Replication
+	for _, id := range healed {
+		isWriter := replica.SameCopy(id, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+		if !isWriter && e.mirrorWithID(id) == nil {
+			continue
+		}
+		if slices.ContainsFunc(r.Healed, func(known *logv1.CopyID) bool { return replica.SameCopy(known, id) }) {
+			continue
+		}
+
+		r.Healed = append(r.Healed, id)
+		e.addEvent("CopyHealed", id.NodeId, text.CopyHealed)
+	}
+}
+
+// mirrorWithID returns the record of the mirror with an id, or nil.
+func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
+	c := On(e.Volume, id.GetNodeId())
+	if c.GetMirror() == nil || c.Copy != id.GetCopy() {
+		return nil
+	}
+	return c
 }
 
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m, key := c.Mirror, r.Replication.GetKey()
+
 	// The file of the last current copy may return, as with a directory that was not mounted.
 	isLast := m.InSync && !slices.ContainsFunc(InSet(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
-	if r.Absent && m.Made && !isLast || !r.Absent && (r.Copy != c.Copy || r.Arriving) {
+	hasVanished := r.Absent && m.Made && !isLast
+	isOtherFile := !r.Absent && (r.Copy != c.Copy || r.Arriving)
+	if hasVanished || isOtherFile {
 		e.remove(c) // a host removes only the file with this id
 		e.addEvent("CopyLost", c.NodeId, text.CopyLost)
 		return
 	}
+
 	if len(key) == keyBytes && (!m.Made || !bytes.Equal(key, m.Key)) {
-		m.Made, m.Key = true, key
+		m.Made = true
+		m.Key = key
 		e.Reorder()
 	}
+
 	why := strings.ToValidUTF8(r.Error[:min(len(r.Error), maxErrorBytes)], "")
 	if why != "" && m.Error == "" {
 		e.addEvent("CopyFailed", c.NodeId, text.CopyFailed, why)
@@ -88,7 +136,23 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	if m.InSync && (why == "") != (m.Error == "") { // see CopyPeer.failing
 		e.Reorder()
 	}
-	m.Error, m.Partial = why, r.Replication.GetLabel() == nil || r.Replication.Label.Partial
+
+	label := r.Replication.GetLabel()
+	m.Error = why
+	m.Fault = r.Fault
+	m.Partial = label == nil || label.Partial || r.Fault == shrunk
+	if r.Fault == shrunk {
+		m.Differences = nil // the writer fills the whole file again
+	}
+
+	// Such a file must not become the writer, and no session may be running that could drop it.
+	switch {
+	case m.InSync && r.Fault == outdated:
+		e.leaveSet(c)
+		e.addEvent("CopyOutdated", c.NodeId, text.CopyOutdated)
+	case m.InSync && r.Fault == shrunk:
+		e.drop(c)
+	}
 }
 
 // IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest

@@ -48,7 +48,7 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 	}
 	if s := v.Replication; s.Searching && foundOn(v, node) == nil {
 		id := &logv1.CopyID{NodeId: node, Copy: r.Copy}
-		s.Found = append(s.Found, &logv1.FoundCopy{Id: id, Label: label, Key: r.Replication.Key, SizeMib: r.SizeMib})
+		s.Found = append(s.Found, &logv1.FoundCopy{Id: id, Label: foundLabel(r), Key: r.Replication.Key, SizeMib: r.SizeMib})
 		slices.SortFunc(s.Found, func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.Id.NodeId, b.Id.NodeId) })
 	}
 }
@@ -58,12 +58,19 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 func (e *Edit) updateFound(node uint64, r *logv1.VolumeReport) {
 	f, label := foundOn(e.Volume, node), r.Replication.GetLabel()
 	if f != nil && f.Id.Copy == r.Copy && label != nil && len(label.Members) <= maxMembers {
-		f.Label = label
+		f.Label = foundLabel(r)
 	}
 	if f != nil && r.Absent {
 		f.Label = logv1.Clone(f.Label)
 		f.Label.Partial = true
 	}
+}
+
+// foundLabel returns the label in a report. A shrunk file counts as partial, so that no search chooses it.
+func foundLabel(r *logv1.VolumeReport) *logv1.CopyLabel {
+	label := logv1.Clone(r.Replication.Label)
+	label.Partial = label.Partial || r.Fault == shrunk
+	return label
 }
 
 func foundOn(v *logv1.ClusterVolume, node uint64) *logv1.FoundCopy {
@@ -136,10 +143,12 @@ func hasFoundCompleteCopy(v *logv1.ClusterVolume) bool {
 // have data that it lacks, or their host has no space left to reserve.
 func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 	v, found := e.Volume, e.Volume.Replication.Found
+	isListed := func(f *logv1.FoundCopy) bool {
+		return slices.ContainsFunc(writer.Label.GetMembers(), func(id *logv1.CopyID) bool { return replica.SameCopy(id, f.Id) })
+	}
 	isOutdated := func(f *logv1.FoundCopy) bool {
-		listed := slices.ContainsFunc(writer.Label.GetMembers(), func(id *logv1.CopyID) bool { return replica.SameCopy(id, f.Id) })
 		wasOverwritten := f.Label.Wrote == nil || replica.CompareEpochs(f.Label.Session, f.Label.Wrote) > 0
-		return v.Replication.RecoverFrom == 0 && (listed || wasOverwritten)
+		return v.Replication.RecoverFrom == 0 && (isListed(f) || wasOverwritten)
 	}
 	for _, f := range found { // an earlier writer may have grown
 		if f == writer || isOutdated(f) {
@@ -153,15 +162,38 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= reserve.VolumeMiB(v)
 		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) && fits {
 			v.Copies = append(v.Copies, &logv1.VolumeCopy{
-				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Made: true, Key: f.Key, Partial: f.Label.Partial},
+				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib,
+				Mirror: &logv1.Mirror{Made: true, Key: f.Key, Partial: f.Label.Partial, Superseded: !isListed(f)},
 			})
 		}
 	}
 	v.NodeId, v.Node, v.Copy = writer.Id.NodeId, e.site.Node(writer.Id.NodeId).GetName(), writer.Id.Copy
+	wasChosen := v.Replication.RecoverFrom != 0
 	v.Replication = &logv1.Replication{Key: writer.Key}
+	if !wasChosen { // the writer's file may have gone back in time within its last session
+		v.Replication.Confirmed = lastConfirmed(found, writer.Label.Wrote)
+	}
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: cmp.Or(writer.SizeMib, v.Status.GetSizeMib())}
 	e.Reorder()
 	e.addEvent("CopyFound", v.NodeId, text.CopyFound)
+}
+
+// lastConfirmed returns the latest checkpoint that the copies of a session have stored as confirmed, or nil.
+func lastConfirmed(found []*logv1.FoundCopy, session *logv1.Incarnation) (last *logv1.Checkpoint) {
+	for _, f := range found {
+		confirmed := f.Label.Confirmed
+		isOfSession := replica.CompareEpochs(f.Label.Session, session) == 0
+		isPlausible := replica.CompareEpochs(confirmed.GetEpoch(), session) <= 0
+		if isOfSession && isPlausible && replica.CompareCheckpoints(confirmed, last) > 0 {
+			last = confirmed
+		}
+	}
+	return last
+}
+
+// hasOutdatedWriter reports whether the writer's file is complete, but has gone back in time.
+func hasOutdatedWriter(v *logv1.ClusterVolume) bool {
+	return hasLostWriter(v) && v.Status.Fault == outdated && v.Replication != nil
 }
 
 // WhyNotRecoverable returns why a volume can't be recovered from the copy on a host, or nil.
@@ -173,10 +205,12 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 	switch searching := v.Replication.GetSearching(); {
 	case searching && found == nil, !searching && !m.GetMade() && v.NodeId != from.Id, v.Deleting:
 		return refuse(text.RecoverWithoutCopy)
+	case m.GetCondition() == writerUnreadable && s.hasUsableWriter(v):
+		return refuse(text.RecoverUnreadable, v.Node)
 	case searching && found.Label.Partial, m.GetPartial() && !searching && !m.InSync:
 		return refuse(text.RecoverPartial)
 	case searching:
-	case s.hasUsableWriter(v) || v.NodeId == from.Id:
+	case s.hasUsableWriter(v), v.NodeId == from.Id && !hasOutdatedWriter(v):
 		return refuse(text.RecoverNeedless, v.Node)
 	case slices.ContainsFunc(InSet(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
 		return refuse(text.RecoverHasCurrent)
@@ -224,18 +258,44 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	case v.Replication.Searching:
 		e.endSearch(foundOn(v, from.Id))
 	default:
-		newer := []uint64{v.NodeId}
-		for _, c := range v.Copies { // any complete copy may have left the set later than the chosen one
-			if m := c.Mirror; c.NodeId != from.Id && (m.GetInSync() || m.GetMade() && !m.Partial) {
-				newer = append(newer, c.NodeId)
-			}
-		}
-		e.Promote(from.Id)
-		for _, node := range newer {
-			e.forget(node)
-		}
+		e.recoverFrom(from.Id)
 	}
 	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
+}
+
+// recoverFrom continues with a copy that lacks writes: a mirror outside the set, or the writer's outdated file.
+func (e *Edit) recoverFrom(chosen uint64) {
+	v, r := e.Volume, e.Volume.Replication
+
+	var newer []uint64
+	for _, c := range v.Copies { // any complete copy may have left the set later than the chosen one
+		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
+		if isComplete && c.NodeId != chosen {
+			newer = append(newer, c.NodeId)
+		}
+	}
+
+	if chosen == v.NodeId {
+		v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.SizeMib}
+		r.SessionKey = nil
+		r.RecoverFrom = 0
+		e.Reorder()
+	} else {
+		newer = append(newer, v.NodeId)
+		e.Promote(chosen)
+	}
+	for _, node := range newer {
+		e.forget(node)
+	}
+
+	// The checkpoints so far belong to the history that the user has given up.
+	r.Confirmed = nil
+	for _, c := range v.Copies {
+		if c.Mirror != nil {
+			c.Mirror.Superseded = true
+			c.Mirror.Differences = nil
+		}
+	}
 }
 
 // IsNewerFile reports whether a host has a complete file of a volume without copies, which is newer than the one in the record.

@@ -255,6 +255,37 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	return "; " + text.CopiesNotCurrent.With() + s.describeRepair(volumes)
 }
 
+// DescribeFaults returns a clause for each copy of a VM's data that differs, has gone back in time or makes no progress.
+func (s Site) DescribeFaults(vm *logv1.VM) string {
+	var b strings.Builder
+	add := func(clause string) {
+		if clause != "" {
+			b.WriteString("; " + clause)
+		}
+	}
+
+	for _, v := range s.VolumesOf(vm) {
+		if hasOutdatedWriter(v) && len(InSet(v)) == 0 {
+			add(text.OnlyOutdatedCopy.With(v.Name, v.Node))
+		}
+		if !s.hasUsableWriter(v) {
+			continue
+		}
+
+		for _, c := range v.Copies {
+			host := s.Node(c.NodeId).GetName()
+			add(s.describeStall(v, c))
+			if c.Mirror.GetQueued() {
+				add(text.CopyIsQueued.With(v.Name, host))
+			}
+			if canBeRepaired(c.Mirror) {
+				add(text.CopyDiffers.With(v.Name, host, v.Node, DifferingKiB(c.Mirror)))
+			}
+		}
+	}
+	return b.String()
+}
+
 // areScattered reports whether the current copies of a VM on a silent host are on different responding hosts.
 func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 	for _, v := range volumes {
@@ -276,6 +307,7 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 	for _, c := range v.Copies {
 		switch m, host := c.Mirror, s.Node(c.NodeId).GetName(); {
 		case m == nil || m.InSync || m.Retiring:
+		case m.Queued || s.describeStall(v, c) != "": // see DescribeFaults
 		case m.AbsentSince == 0:
 			return "; " + text.CopyIsBehind.With(v.Name, host)
 		default:

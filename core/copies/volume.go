@@ -52,8 +52,11 @@ type Event struct{ Type, Node, Message string }
 type Edit struct {
 	Volume *logv1.ClusterVolume
 	Events []Event
-	site   Site
-	old    *logv1.ClusterVolume
+	// MustRestartGuest is set if a repair waits for the next session, so a guest that writes the volume must restart.
+	MustRestartGuest bool
+
+	site Site
+	old  *logv1.ClusterVolume
 }
 
 // Edit begins to change a volume in the entry of the site.
@@ -131,9 +134,31 @@ func (s Site) IsLost(v *logv1.ClusterVolume) bool {
 func (e *Edit) Promote(node uint64) {
 	v, c := e.Volume, On(e.Volume, node)
 	r, from, phase := v.Replication, v.NodeId, v.Status.GetPhase()
-	old := &logv1.Mirror{InSync: phase != logv1.VolumePhase_VOLUME_PHASE_FAILED, Made: true, Key: r.Key}
-	v.NodeId, c.NodeId, v.Copy, c.Copy = c.NodeId, v.NodeId, c.Copy, v.Copy
-	v.Node, r.Key, r.SessionKey, r.RecoverFrom, c.Mirror = e.site.Node(node).GetName(), c.Mirror.Key, nil, 0, old
+	if r.RepairFrom != 0 {
+		e.cancelRepair(text.CopiesHaveChanged.With())
+	}
+
+	// Differences and progress are relative to the writer.
+	promoted := c.Mirror
+	e.spreadDifferences(promoted)
+	for _, other := range v.Copies {
+		if other.Mirror != nil {
+			clearProgress(other.Mirror)
+		}
+	}
+
+	// The two copies swap their records.
+	c.Mirror = &logv1.Mirror{
+		InSync: phase != logv1.VolumePhase_VOLUME_PHASE_FAILED, Made: true, Key: r.Key, JoinedRevision: e.site.Index,
+		Differences: promoted.Differences, VerifiedAt: promoted.VerifiedAt, VerifyTime: promoted.VerifyTime,
+	}
+	v.NodeId, c.NodeId = c.NodeId, v.NodeId
+	v.Copy, c.Copy = c.Copy, v.Copy
+	v.Node = e.site.Node(node).GetName()
+	r.Key = promoted.Key
+	r.SessionKey = nil
+	r.RecoverFrom = 0
+
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.GetSizeMib()}
 	if e.site.Node(from).GetHost() == nil || phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
 		e.forget(from)
@@ -164,20 +189,40 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 	o := &logv1.ReplicationOrder{
 		Generation: s.Generation, Version: v.OrderRevision, Epoch: r.Epoch, SessionKey: r.SessionKey, Id: &logv1.CopyID{NodeId: node, Copy: v.Copy},
 	}
+	if c == nil || c.Mirror.InSync {
+		o.Confirmed = r.Confirmed
+	}
 	if c != nil {
 		o.Id.Copy, o.Prefetch = c.Copy, prefetch()
 		return o
 	}
 	o.Writer, o.CatchUpBytesPerSecond = !r.Searching, uint64(s.Settings.GetCatchUpMib())<<20
 	for _, c := range v.Copies {
-		if m := c.Mirror; m.GetMade() {
-			o.Peers = append(o.Peers, &logv1.CopyPeer{
-				Id: &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}, Address: s.Node(c.NodeId).GetAddress(), Key: m.Key,
-				InSync: m.InSync, Retiring: m.Retiring || r.Restoring, Failing: m.InSync && m.Error != "",
-			})
+		if c.Mirror.GetMade() {
+			o.Peers = append(o.Peers, s.peer(c, r.Restoring))
 		}
 	}
 	return o
+}
+
+// peer returns a mirror as the writer's order shows it.
+func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
+	m := c.Mirror
+	p := &logv1.CopyPeer{
+		Id: &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}, Address: s.Node(c.NodeId).GetAddress(), Key: m.Key,
+		InSync: m.InSync, Failing: m.InSync && m.Error != "", LeftAt: m.LeftAt, Superseded: m.Superseded, Queued: m.Queued,
+		Differences: m.Differences, FillsUnreadable: m.FillsUnreadable,
+	}
+
+	switch {
+	case isRestoring: // the snapshot replaces all data, so there is nothing to verify
+		p.Retiring = true
+	case m.Verification != nil: // a retiring mirror stays in the set until it is verified
+		p.Verification = m.Verification
+	default:
+		p.Retiring = m.Retiring
+	}
+	return p
 }
 
 // Reservations returns the hosts that reserve space for a volume, and the MiB of each.

@@ -86,3 +86,56 @@ var (
 	TakeOverWithCopies = define("TakeOverWithCopies", "a VM can't have copies while it takes over a directory", "add the copies afterwards")
 	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become left-behind disks", "")
 )
+
+// The sentences about copies that are damaged or make no progress.
+var (
+	CopyHasLostWrites = define("CopyHasLostWrites",
+		"the copy of %[1]s on %[2]s has writes that the writer has lost, and becomes a left-behind disk: 'blixard disk list --left'", "")
+	CopyHealed = define("CopyHealed",
+		"%[2]s could not read blocks of %[1]s, which were replaced from another copy; check the disk of that host", "")
+	CopyIsQueued    = define("CopyIsQueued", "the copy of %[1]s on %[2]s catches up when that host has finished other copies", "")
+	CopyLacksSource = define("CopyLacksSource",
+		"the copy of %[1]s on %[2]s can't catch up, because %[3]s can't read some blocks; "+
+			"'blixard volume repair %[1]s --from %[2]s' accepts the version of those blocks on %[2]s, which may be outdated", "")
+	CopyOutdated = define("CopyOutdated", "the copy of %[1]s on %[2]s has gone back in time, and is not up to date any more", "")
+	CopyTooSlow  = define("CopyTooSlow",
+		"the copy of %[1]s on %[2]s is too slow to catch up, and is replaced after %[3]s if another host fits", "")
+	CopyUnreachable = define("CopyUnreachable",
+		"the copy of %[1]s on %[2]s does not answer the writer on %[3]s, and is replaced after %[4]s if another host fits", "")
+	OnlyOutdatedCopy = define("OnlyOutdatedCopy",
+		"the copy of %[1]s on %[2]s has gone back in time, and no current copy is left; "+
+			"'blixard volume recover %[1]s --from %[2]s' continues with it, and loses the newer writes", "")
+	RecoverUnreadable = define("RecoverUnreadable", "the writer of %[1]s is on %[3]s, and needs only its unreadable blocks from %[2]s",
+		"'blixard volume repair %[1]s --from %[2]s' accepts the version of those blocks on %[2]s, which may be outdated")
+)
+
+// The sentences about verifications and repairs.
+var (
+	CopiesHaveChanged = define("CopiesHaveChanged", "its copies have changed", "")
+	CopyDiffers       = define("CopyDiffers",
+		"the copy of %[1]s on %[2]s differs from the writer on %[3]s within %[4]s KiB; "+
+			"'blixard volume repair %[1]s --from HOST' keeps the version of one host", "")
+	CopyFilled   = define("CopyFilled", "the blocks of %[1]s that %[2]s could not read have the version of %[3]s now", "")
+	CopyKept     = define("CopyKept", "the copy of %[1]s on %[2]s differs, so it becomes a left-behind disk: 'blixard disk list --left'", "")
+	CopyRepaired = define("CopyRepaired",
+		"the copy of %[1]s on %[2]s has the version of %[3]s now; the regions that were overwritten are saved on %[2]s: 'blixard disk list --left'", "")
+	CopyNoLongerDiffers = define("CopyNoLongerDiffers", "the copy of %[1]s on %[2]s does not differ from the writer any more", "")
+	CopyStillDiffers    = define("CopyStillDiffers", "the copy on %[1]s still differs after it was repaired", "")
+	CopyVerified        = define("CopyVerified", "the copy of %[1]s on %[2]s is equal to the writer", "")
+	RetiredCopyDiffers  = define("RetiredCopyDiffers",
+		"the copy of %[1]s on %[2]s, which is being retired, differs from the writer on %[3]s within %[4]s KiB", "")
+
+	RepairCancelled       = define("RepairCancelled", "the repair of %[1]s from %[2]s is cancelled, because %[3]s", "")
+	RepairDuringMigration = define("RepairDuringMigration", "the VM that writes %[1]s is moving to another host", "try again when the move has ended")
+	RepairNeedless        = define("RepairNeedless", "no current copy of %[1]s is known to differ", "'blixard volume verify %[1]s' compares the copies")
+	RepairUnderWay        = define("RepairUnderWay", "%[1]s is being repaired from %[2]s", "'blixard volume get %[1]s' shows the progress")
+	RepairWhilePaused     = define("RepairWhilePaused", "the VM that writes %[1]s is paused, and can't restart", "resume or stop that VM")
+	RepairWhileRead       = define("RepairWhileRead", "a VM reads %[1]s", "stop the VMs that 'blixard volume get %[1]s' lists")
+	RepairWithoutSource   = define("RepairWithoutSource", "%[2]s has no current copy of %[1]s, or does not respond",
+		"'blixard volume get %[1]s' lists the copies")
+	RestartsForRepair = define("RestartsForRepair", "the VM restarts, because a repair changes data of %[1]s that the guest may have read", "")
+
+	VerifyDuringRestore = define("VerifyDuringRestore", "a snapshot is replacing the content of %[1]s", "try again when its copies have caught up")
+	VerifyWithoutCopies = define("VerifyWithoutCopies", "%[1]s has no second current copy to compare", "'blixard volume get %[1]s' lists the copies")
+	VerifyWithoutWriter = define("VerifyWithoutWriter", "%[1]s has no usable writer", "'blixard volume get %[1]s' shows the reason")
+)

@@ -74,7 +74,8 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 	if v := pick(r, s.Volumes); v != nil {
 		ops = append(ops, &logv1.DeleteVolumeOp{Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: v.Spec.SizeMib + r.Uint64N(3) - 1},
 			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: 1 << r.IntN(22)},
-			&logv1.SetCopiesOp{Name: v.Name, Copies: 1 + r.Uint32N(3)}, &logv1.RecoverVolumeOp{Name: v.Name, From: node})
+			&logv1.SetCopiesOp{Name: v.Name, Copies: 1 + r.Uint32N(3)}, &logv1.RecoverVolumeOp{Name: v.Name, From: node},
+			&logv1.VerifyVolumeOp{Name: v.Name}, &logv1.RepairVolumeOp{Name: v.Name, From: node})
 	}
 	if p := pick(r, s.Snapshots); p != nil {
 		ops = append(ops, &logv1.DeleteSnapshotOp{Name: p.Name}, &logv1.RestoreSnapshotOp{Name: p.Name},

@@ -61,7 +61,69 @@ func (p *prediction) volumeOp(op proto.Message) {
 		if p.must(text.VolumeNotFound, v == nil); v != nil && from != nil {
 			p.recovery(v, from)
 		}
+	case *logv1.VerifyVolumeOp:
+		v := p.comparedVolume(op.Name)
+		p.must(text.RepairUnderWay, v.GetReplication().GetRepairFrom() != 0)
+		p.must(text.VerifyWithoutCopies, !slices.ContainsFunc(v.GetCopies(), isStayingMirror))
+	case *logv1.RepairVolumeOp:
+		v, from := p.comparedVolume(op.Name), p.node(op.From)
+		if v.GetReplication() != nil && from != nil {
+			p.repair(v, from)
+		}
 	}
+}
+
+func isStayingMirror(c *logv1.VolumeCopy) bool {
+	return c.GetMirror().GetInSync() && !c.Mirror.Retiring
+}
+
+func (p *prediction) responds(node uint64) bool {
+	n := p.Node(node)
+	return hasLease(n) && !n.Lost
+}
+
+func (p *prediction) hasUsableWriter(v *logv1.ClusterVolume) bool {
+	return p.responds(v.GetNodeId()) && !isLost(v) && !v.Replication.GetSearching()
+}
+
+func lacksReadableSource(m *logv1.Mirror) bool {
+	return m.GetCondition() == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+}
+
+// comparedVolume predicts the refusals that a verification and a repair share.
+func (p *prediction) comparedVolume(name string) *logv1.ClusterVolume {
+	v := p.Volume(name)
+	p.must(text.VolumeNotFound, v == nil)
+	p.must(text.VolumeDeleting, v.GetDeleting())
+	p.must(text.VerifyWithoutCopies, v.GetReplication() == nil)
+	p.must(text.VerifyWithoutWriter, !p.hasUsableWriter(v))
+	p.must(text.VerifyDuringRestore, v.GetReplication().GetRestoring())
+	return v
+}
+
+func (p *prediction) repair(v *logv1.ClusterVolume, from *logv1.Node) {
+	if running := v.Replication.RepairFrom; running != 0 {
+		p.must(text.RepairUnderWay, running != from.Id)
+		return
+	}
+
+	differs := func(c *logv1.VolumeCopy) bool { return isStayingMirror(c) && len(c.Mirror.Differences) > 0 }
+	source := copies.On(v, from.Id)
+	p.must(text.RepairWithoutSource, !p.responds(from.Id))
+	if lacksReadableSource(source.GetMirror()) {
+		p.must(text.RepairWithoutSource, source.Mirror.Error != "")
+	} else {
+		p.must(text.RepairWithoutSource, from.Id != v.NodeId && !isStayingMirror(source))
+		p.must(text.RepairNeedless, !slices.ContainsFunc(v.Copies, differs))
+	}
+
+	p.may(text.RepairDuringMigration, newest.Any(p.Records, func(vm *logv1.VM) bool { return newest.Holds(vm, v) && hasOpenMove(vm) }))
+	p.may(text.RepairWhilePaused, differs(source) && newest.Any(p.Records, func(vm *logv1.VM) bool { return newest.Holds(vm, v) && vm.Paused }))
+	p.must(text.RepairWhileRead, newest.Any(p.Records, func(vm *logv1.VM) bool {
+		reads := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid && h.ReadOnly })
+		writes := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid && !h.ReadOnly })
+		return reads && !writes && vm.Placement != nil && !vm.Deallocated
+	}))
 }
 
 func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
@@ -81,7 +143,10 @@ func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	m, writer := copies.On(v, from.Id).GetMirror(), p.Node(v.NodeId)
 	p.must(text.RecoverWithoutCopy, !m.GetMade() && writer != from)
 	p.must(text.RecoverPartial, m.GetPartial() && !m.InSync)
-	p.must(text.RecoverNeedless, writer == from || hasLease(writer) && !writer.Lost && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
+	hasGoneBack := isLost(v) && v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && v.Replication != nil
+	p.must(text.RecoverUnreadable, lacksReadableSource(m) && p.hasUsableWriter(v))
+	p.must(text.RecoverNeedless, writer == from && !hasGoneBack)
+	p.must(text.RecoverNeedless, p.responds(v.NodeId) && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
 	p.may(text.RecoverNeedless, writer != nil && !isLost(v))
 	p.must(text.RecoverHasCurrent, slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		return c.Mirror.GetInSync() && hasLease(p.Node(c.NodeId)) && !p.Node(c.NodeId).Lost

@@ -44,14 +44,14 @@ func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 	case *logv1.CreateSnapshotOp:
 		g.resource(logv1.Kind_KIND_VM, op.Vm)
 	case *logv1.DeleteVMOp, *logv1.DeleteSnapshotOp, *logv1.TagOnlyOp, *logv1.TagOp, *logv1.AddContainerOp, *logv1.DeleteImageOp,
-		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopiesOp, *logv1.RecoverVolumeOp:
+		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopiesOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp:
 		g.resource(kind, name)
 	case *logv1.PutSecretOp:
 		g.possible = newest.Any(r, g.hasReached)
 		g.users(func(vm *logv1.VM) bool {
 			return slices.ContainsFunc(vm.Spec.Secrets, func(m *logv1.SecretMount) bool { return m.Secret == op.Name })
 		})
-	case *logv1.CreateVolumeOp, *logv1.DeleteSecretOp, *logv1.SetKernelOp:
+	case *logv1.CreateVolumeOp, *logv1.VerifyVolumeOp, *logv1.DeleteSecretOp, *logv1.SetKernelOp:
 	default:
 		return admin, admin
 	}

@@ -1,0 +1,130 @@
+package copies
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// maxCatchUps is the number of mirrors that catch up on one host at a time.
+const maxCatchUps = 3
+
+const (
+	noCondition      = logv1.CopyCondition_COPY_CONDITION_UNSPECIFIED
+	catchingUp       = logv1.CopyCondition_COPY_CONDITION_CATCHING_UP
+	unreachable      = logv1.CopyCondition_COPY_CONDITION_UNREACHABLE
+	tooSlow          = logv1.CopyCondition_COPY_CONDITION_TOO_SLOW
+	writerUnreadable = logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+)
+
+// isFailing reports whether a mirror has a problem that a copy on another host would not have.
+func isFailing(m *logv1.Mirror) bool {
+	return m.Error != "" || m.Condition == unreachable || m.Condition == tooSlow
+}
+
+// IsBusy reports whether a mirror, which may be nil, is catching up or being verified.
+func IsBusy(m *logv1.Mirror) bool {
+	return m.GetCondition() == catchingUp || m.GetVerification() != nil
+}
+
+func clearProgress(m *logv1.Mirror) {
+	m.Condition = noCondition
+	m.Percent = 0
+	m.Queued = false
+}
+
+// followProgress stores what the writer's session reports about the mirrors. A mirror that is not listed has no condition.
+func (e *Edit) followProgress(list []*logv1.CopyProgress) {
+	reported := map[*logv1.VolumeCopy]*logv1.CopyProgress{}
+	for _, p := range list {
+		reported[e.mirrorWithID(p.GetId())] = p
+	}
+
+	for _, c := range e.Volume.Copies {
+		m, progress := c.Mirror, reported[c]
+		if m == nil {
+			continue
+		}
+
+		if !m.InSync || m.Verification != nil {
+			m.Percent = min(progress.GetPercent(), 100)
+		}
+		if m.InSync || m.Condition == progress.GetCondition() {
+			continue
+		}
+
+		m.Condition = progress.GetCondition()
+		if stall := e.site.describeStall(e.Volume, c); stall != "" {
+			e.Events = append(e.Events, Event{"CopyStalled", e.site.Node(c.NodeId).GetName(), stall})
+		}
+	}
+}
+
+// describeStall returns why a mirror makes no progress and what happens next, or "".
+func (s Site) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
+	host, limit := s.Node(c.NodeId).GetName(), text.Millis(s.Settings.GetCopyAbsenceMs())
+	switch c.Mirror.GetCondition() {
+	case unreachable:
+		return text.CopyUnreachable.With(v.Name, host, v.Node, limit)
+	case tooSlow:
+		return text.CopyTooSlow.With(v.Name, host, limit)
+	case writerUnreadable:
+		return text.CopyLacksSource.With(v.Name, host, v.Node)
+	}
+	return ""
+}
+
+// queueCatchUps lets each mirror wait while its host has enough other catch-ups.
+func (e *Edit) queueCatchUps() {
+	for _, c := range e.Volume.Copies {
+		m := c.Mirror
+		if m == nil {
+			continue
+		}
+
+		mustWait := m.Condition == catchingUp && e.countOtherCatchUps(c.NodeId) >= maxCatchUps
+		if m.Queued != mustWait {
+			m.Queued = mustWait
+			e.Reorder()
+		}
+	}
+}
+
+// countOtherCatchUps returns the number of other volumes that send data to a host, up to maxCatchUps.
+func (e *Edit) countOtherCatchUps(node uint64) (count int) {
+	e.visitOtherBusyMirrors(node, func(m *logv1.Mirror) bool {
+		if m.Condition == catchingUp && !m.Queued {
+			count++
+		}
+		return count < maxCatchUps
+	})
+	return count
+}
+
+// visitOtherBusyMirrors calls visit for the busy mirrors of other volumes on a host, until it returns false.
+// A mirror whose writer is unusable causes no load, and is left out.
+func (e *Edit) visitOtherBusyMirrors(node uint64, visit func(*logv1.Mirror) bool) {
+	s := e.site
+	isPlanned := func(v *logv1.ClusterVolume) bool {
+		return slices.ContainsFunc(s.planned, func(p *Edit) bool { return p.Volume.Uid == v.Uid })
+	}
+	visitVolume := func(v *logv1.ClusterVolume) bool {
+		m := On(v, node).GetMirror()
+		if v.Uid == e.Volume.Uid || !IsBusy(m) || !s.hasUsableWriter(v) {
+			return true
+		}
+		return visit(m)
+	}
+
+	for _, p := range s.planned {
+		if !visitVolume(p.Volume) {
+			return
+		}
+	}
+	for _, v := range s.BusyOn(node) {
+		if !isPlanned(v) && !visitVolume(v) {
+			return
+		}
+	}
+}

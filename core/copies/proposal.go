@@ -1,0 +1,144 @@
+package copies
+
+import (
+	"bytes"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+const (
+	proposesOpen     = logv1.SetChangeKind_SET_CHANGE_KIND_OPEN
+	proposesAdd      = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+	proposesDrop     = logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+	proposesNewer    = logv1.SetChangeKind_SET_CHANGE_KIND_NEWER
+	proposesVerified = logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED
+)
+
+// decideLate decides a proposal with an older version, which may be nil, if nothing that concerns it has changed since.
+// Each change of a mirror's key or error is a new version, so a mirror could otherwise void its own Drop again and again.
+func (e *Edit) decideLate(change *logv1.SetChange) {
+	r := e.Volume.Replication
+	if change == nil || change.Version > e.Volume.OrderRevision {
+		return
+	}
+
+	m := e.mirrorWithID(change.Id).GetMirror()
+	var stillApplies bool
+	switch change.Kind {
+	case proposesOpen: // an Open from before the present session must not end that session
+		stillApplies = change.Version >= r.Epoch.GetIndex() && !bytes.Equal(change.SessionKey, r.SessionKey)
+	case proposesDrop: // the mirror may have been dropped and added again
+		stillApplies = m.GetInSync() && change.Version >= m.JoinedRevision
+	case proposesVerified:
+		stillApplies = endsVerification(change, m)
+	}
+
+	if stillApplies {
+		e.decide(change)
+	}
+}
+
+// decide applies a proposal, which may be nil. The new version tells the session the result.
+func (e *Edit) decide(change *logv1.SetChange) {
+	if len(change.GetSessionKey()) != keyBytes {
+		return
+	}
+	if change.Kind != proposesOpen && !bytes.Equal(change.SessionKey, e.Volume.Replication.SessionKey) {
+		return
+	}
+	e.Reorder()
+
+	c := e.mirrorWithID(change.Id)
+	switch {
+	case change.Kind == proposesOpen:
+		e.open(change.SessionKey)
+	case c == nil:
+		return
+	case change.Kind == proposesAdd && c.Mirror.Made && !c.Mirror.InSync:
+		e.joinSet(c)
+	case change.Kind == proposesDrop && c.Mirror.InSync:
+		e.drop(c)
+	case change.Kind == proposesVerified && endsVerification(change, c.Mirror):
+		e.finishVerification(c, change.Differences)
+	case change.Kind == proposesNewer:
+		e.noteNewer(c, change.Confirmed)
+		return // the writer has lost writes, so its checkpoints are no measure for other copies
+	default:
+		return
+	}
+
+	e.raiseConfirmed(change.Confirmed)
+	for _, c := range e.Volume.Copies {
+		if m := c.Mirror; m != nil && !m.InSync && m.LeftAt == nil {
+			m.LeftAt = change.Checkpoint
+		}
+	}
+}
+
+// open begins a session.
+func (e *Edit) open(sessionKey []byte) {
+	r := e.Volume.Replication
+	r.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	r.SessionKey = sessionKey
+	r.Healed = nil
+
+	// After a failover, the guest would otherwise wait until the session has given up on the lost host.
+	for _, c := range e.Volume.Copies {
+		if c.Mirror.GetInSync() && !responds(e.site.Node(c.NodeId)) {
+			e.drop(c)
+		}
+	}
+}
+
+// joinSet adds a mirror that has caught up.
+func (e *Edit) joinSet(c *logv1.VolumeCopy) {
+	m := c.Mirror
+	m.InSync = true
+	m.JoinedRevision = e.site.Index
+	m.LeftAt = nil
+	m.Superseded = false
+	clearProgress(m)
+
+	if m.VerifiedAt == 0 { // the first catch-up has compared everything
+		e.noteCompared(m)
+	}
+	e.addEvent("CopyAdded", c.NodeId, text.CopyAdded)
+
+	if m.FillsUnreadable {
+		e.endRepair()
+		e.addEvent("CopyRepaired", e.Volume.NodeId, text.CopyFilled, e.site.Node(c.NodeId).GetName())
+	}
+}
+
+// drop is leaveSet with an event, unless the mirror is being retired.
+func (e *Edit) drop(c *logv1.VolumeCopy) {
+	e.leaveSet(c)
+	if !c.Mirror.Retiring {
+		e.addEvent("CopyDropped", c.NodeId, text.CopyDropped)
+	}
+}
+
+// leaveSet takes a mirror out of the set, which ends its verification.
+func (e *Edit) leaveSet(c *logv1.VolumeCopy) {
+	c.Mirror.InSync = false
+	clearVerification(c.Mirror)
+	e.Reorder()
+}
+
+// noteNewer protects a mirror that has confirmed writes which the writer lacks.
+func (e *Edit) noteNewer(c *logv1.VolumeCopy, confirmed *logv1.Checkpoint) {
+	// The writer has taken all checkpoints of the present session itself, so it can lack only earlier ones.
+	isPlausible := replica.CompareEpochs(confirmed.GetEpoch(), e.Volume.Replication.Epoch) < 0
+
+	switch {
+	case !c.Mirror.InSync: // each copy has writes that the other lacks, so only a user can choose
+		e.forget(c.NodeId)
+		e.addEvent("CopyOutdated", c.NodeId, text.CopyHasLostWrites)
+	case isPlausible: // the writer's host now reports its file as outdated, and a mirror is promoted
+		e.raiseConfirmed(confirmed)
+	default:
+		e.drop(c)
+	}
+}

@@ -1,0 +1,182 @@
+package copies
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// A repair gives all copies in the set the version of one of them, the source. Each step is a verification of the
+// extents that differ. A source that is the writer, or equal to it, needs only the last step.
+//
+//  1. The source is compared again, because the guest may have overwritten the differences, and need not restart then.
+//  2. KEEP_MIRROR: the writer gets the source's version. The guest restarts, because its cache may have the old one.
+//  3. KEEP_WRITER: the other mirrors get the writer's version.
+//
+// A source with the condition WRITER_UNREADABLE instead supplies the blocks that the writer can't read, until it joins the set.
+
+func isRepairStep(v *logv1.Verification) bool { return len(v.GetExtents()) > 0 }
+
+// canBeRepaired reports whether a mirror, which may be nil, has differences that a session can resolve.
+func canBeRepaired(m *logv1.Mirror) bool { return staysInSet(m) && len(m.Differences) > 0 }
+
+// Repair orders a repair from the copy on a host, or returns a refusal. g is the group of the volume.
+func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
+	v := e.Volume
+	if err := e.site.whyNotComparable(v); err != nil {
+		return err
+	}
+
+	switch running := v.Replication.RepairFrom; running {
+	case 0:
+	case from.Id:
+		return nil
+	default:
+		return refusal(text.RepairUnderWay, v.Name, e.site.Node(running).GetName())
+	}
+
+	source := On(v, from.Id).GetMirror()
+	fillsUnreadable := source.GetCondition() == writerUnreadable
+	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.Mirror) })
+	switch {
+	case fillsUnreadable && isFailing(source), !responds(from):
+		return refusal(text.RepairWithoutSource, v.Name, from.Name)
+	case fillsUnreadable:
+	case from.Id != v.NodeId && !staysInSet(source):
+		return refusal(text.RepairWithoutSource, v.Name, from.Name)
+	case !hasDifferences:
+		return refusal(text.RepairNeedless, v.Name)
+	}
+	if obstacle := g.repairObstacle(source); obstacle != nil {
+		return refusal(obstacle, v.Name)
+	}
+
+	v.Replication.RepairFrom = from.Id
+	switch {
+	case fillsUnreadable:
+		source.FillsUnreadable = true
+		e.Reorder()
+	case canBeRepaired(source):
+		e.startVerification(source, source.Differences, reportOnly)
+	}
+	return nil
+}
+
+// repairObstacle returns the reason why the users of a volume prevent a repair, or nil. source is nil for the writer.
+func (g Group) repairObstacle(source *logv1.Mirror) *text.Template {
+	needsRestart := canBeRepaired(source) && source.Verification.GetResolution() != keepMirror
+	switch {
+	case g.Target != 0:
+		return text.RepairDuringMigration
+	case g.HasReader:
+		return text.RepairWhileRead
+	case g.IsPaused && needsRestart:
+		return text.RepairWhilePaused
+	}
+	return nil
+}
+
+// continueRepair takes the next step of a repair, or cancels one that has become impossible.
+func (e *Edit) continueRepair(g Group) {
+	v := e.Volume
+	from := v.Replication.RepairFrom
+	if from == 0 {
+		return
+	}
+
+	source := On(v, from).GetMirror()
+	suppliesBlocks := source.GetFillsUnreadable() && source.AbsentSince == 0
+	hasSource := from == v.NodeId || staysInSet(source) || suppliesBlocks
+	if !hasSource || e.site.whyNotComparable(v) != nil {
+		e.cancelRepair(text.CopiesHaveChanged.With())
+		return
+	}
+	if obstacle := g.repairObstacle(source); obstacle != nil {
+		e.cancelRepair(obstacle.With(v.Name))
+		return
+	}
+
+	hasRunningStep := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return isRepairStep(c.Mirror.GetVerification()) })
+	switch {
+	case hasRunningStep || suppliesBlocks:
+	case canBeRepaired(source):
+		e.repairWriter(source)
+	default:
+		e.repairMirrors()
+	}
+}
+
+// repairWriter orders the next session to take the version of a mirror.
+func (e *Edit) repairWriter(source *logv1.Mirror) {
+	// The other mirrors differ as soon as the writer changes, also if the repair is cancelled after that.
+	e.spreadDifferences(source)
+	e.startVerification(source, source.Differences, keepMirror)
+	e.MustRestartGuest = true
+}
+
+// spreadDifferences adds the differences of a mirror to those of all others, before its version becomes the writer's.
+func (e *Edit) spreadDifferences(source *logv1.Mirror) {
+	for _, c := range e.Volume.Copies {
+		if m := c.Mirror; m.GetMade() && m != source {
+			m.Differences = replica.UniteExtents(m.Differences, source.Differences)
+		}
+	}
+}
+
+// repairMirrors gives the writer's version to each mirror that differs, and ends the repair if none does.
+func (e *Edit) repairMirrors() {
+	isDone := true
+	for _, c := range e.Volume.Copies {
+		if canBeRepaired(c.Mirror) {
+			e.startVerification(c.Mirror, c.Mirror.Differences, keepWriter)
+			isDone = false
+		}
+	}
+
+	if isDone {
+		e.endRepair()
+	}
+}
+
+// finishRepairStep reports the result of a step, which the mirror's differences already show. Plan takes the next step.
+func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution) {
+	v := e.Volume
+	stillDiffers := len(c.Mirror.Differences) > 0
+	source := e.site.Node(v.Replication.RepairFrom).GetName()
+
+	switch {
+	case stillDiffers && resolution == reportOnly:
+	case stillDiffers: // another attempt would fail in the same way
+		e.cancelRepair(text.CopyStillDiffers.With(e.site.Node(c.NodeId).GetName()))
+	case resolution == keepMirror:
+		e.addEvent("CopyRepaired", v.NodeId, text.CopyRepaired, source)
+	case resolution == keepWriter:
+		e.addEvent("CopyRepaired", c.NodeId, text.CopyRepaired, source)
+	default:
+		e.addEvent("CopyRepaired", c.NodeId, text.CopyNoLongerDiffers)
+	}
+}
+
+// cancelRepair ends an unfinished repair. why is a marker of package text.
+func (e *Edit) cancelRepair(why string) {
+	e.addEvent("RepairCancelled", e.Volume.Replication.RepairFrom, text.RepairCancelled, why)
+	e.endRepair()
+}
+
+func (e *Edit) endRepair() {
+	e.Volume.Replication.RepairFrom = 0
+	for _, c := range e.Volume.Copies {
+		m := c.Mirror
+		if m == nil {
+			continue
+		}
+
+		m.FillsUnreadable = false
+		if isRepairStep(m.Verification) {
+			clearVerification(m)
+		}
+	}
+	e.Reorder()
+}

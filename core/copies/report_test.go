@@ -1,0 +1,308 @@
+package copies
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestConfirmedCheckpoint(t *testing.T) {
+	stored := checkpoint(50, 5)
+	for name, c := range map[string]struct {
+		reported  *logv1.Checkpoint
+		inSession bool
+		passed    uint64
+		want      *logv1.Checkpoint
+	}{
+		"is stored after a session":         {reported: checkpoint(50, 9), want: checkpoint(50, 9)},
+		"is not stored for each checkpoint": {reported: checkpoint(50, 9), inSession: true, want: stored},
+		"is stored now and then":            {reported: checkpoint(50, 9), inSession: true, passed: confirmedInterval, want: checkpoint(50, 9)},
+		"is stored once for a new session":  {reported: checkpoint(70, 1), inSession: true, want: checkpoint(70, 1)},
+		"never goes back":                   {reported: checkpoint(50, 4), want: stored},
+		"is never of a future session":      {reported: checkpoint(71, 1), want: stored},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.volume.Replication.Epoch = epoch(70)
+			s.site.Now += c.passed
+
+			s.reportSession(&logv1.ReplicationReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, InSession: c.inSession})
+			s.want("the writer's order", s.order(ant).Confirmed, c.want)
+			s.want("a mirror's order", s.order(bee).Confirmed, c.want)
+			s.want("has a new version", s.volume.OrderRevision != 100, c.want != stored)
+		})
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"is not taken from a mirror": func(s *scene) {
+			s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{Confirmed: checkpoint(50, 9)}}})
+			s.want("confirmed", s.order(ant).Confirmed, stored)
+		},
+		"comes with a proposal, and is only for the set": func(s *scene) {
+			drop := s.proposal(proposesDrop, bee)
+			drop.Confirmed = checkpoint(50, 9)
+			s.propose(drop)
+			s.want("in the set", s.order(cat).Confirmed, checkpoint(50, 9))
+			s.want("outside the set", s.order(bee).Confirmed, nil)
+		},
+	})
+}
+
+func TestMirrorWithFault(t *testing.T) {
+	faulty := func(fault logv1.FileFault) *logv1.VolumeReport {
+		return &logv1.VolumeReport{Error: "why", Fault: fault, Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}}}
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"an outdated one leaves the set, and stays complete": func(s *scene) {
+			s.report(bee, faulty(outdated))
+			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.want("partial", s.mirror(bee).Partial, false)
+			s.wantEvents("CopyFailed bee", "CopyOutdated bee")
+		},
+		"a shrunk one leaves the set, and is partial": func(s *scene) {
+			s.report(bee, faulty(shrunk))
+			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.want("partial", s.mirror(bee).Partial, true)
+		},
+		"a full one is left to the session": func(s *scene) {
+			s.report(bee, faulty(logv1.FileFault_FILE_FAULT_FULL))
+			s.want("set", InSet(s.volume), []uint64{ant, bee, cat})
+		},
+	})
+}
+
+func TestHealedCopyIsOneEvent(t *testing.T) {
+	s := newScene(t)
+	healed := &logv1.ReplicationReport{Healed: []*logv1.CopyID{{NodeId: ant}, {NodeId: bee, Copy: 99}}}
+
+	s.reportSession(healed)
+	s.wantEvents("CopyHealed ant")
+	s.reportSession(healed)
+	s.wantEvents()
+}
+
+func TestProposals(t *testing.T) {
+	changeKey := func(s *scene) {
+		s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: key('x')}})
+	}
+	open := func(s *scene, sessionKey byte) *logv1.SetChange {
+		change := s.proposal(proposesOpen, 0)
+		change.SessionKey = key(sessionKey)
+		return change
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"a mirror can't void its Drop": func(s *scene) {
+			drop := s.proposal(proposesDrop, bee)
+			changeKey(s)
+			s.propose(drop)
+			s.want("in sync", s.mirror(bee).InSync, false)
+		},
+		"a Drop from before the last Add is void": func(s *scene) {
+			drop := s.proposal(proposesDrop, bee)
+			s.propose(drop)
+			s.propose(s.proposal(proposesAdd, bee))
+			s.propose(drop)
+			s.want("in sync", s.mirror(bee).InSync, true)
+		},
+		"a late Drop of another session is void": func(s *scene) {
+			drop := s.proposal(proposesDrop, bee)
+			s.propose(open(s, 'n'))
+			s.propose(drop)
+			s.want("in sync", s.mirror(bee).InSync, true)
+		},
+		"an Add needs the exact version": func(s *scene) {
+			s.mirror(cat).InSync = false
+			add := s.proposal(proposesAdd, cat)
+			changeKey(s)
+			s.propose(add)
+			s.want("in sync", s.mirror(cat).InSync, false)
+		},
+		"a mirror can't void an Open": func(s *scene) {
+			change := open(s, 'n')
+			changeKey(s)
+			s.propose(change)
+			s.want("session", s.volume.Replication.SessionKey, key('n'))
+		},
+		"an Open from before the present session is void": func(s *scene) {
+			late := open(s, 'l')
+			s.propose(open(s, 'n'))
+			s.propose(late)
+			s.want("session", s.volume.Replication.SessionKey, key('n'))
+		},
+		"an Open drops the mirrors whose hosts don't respond": func(s *scene) {
+			s.nodes[bee].Host.Suspect = true
+			s.propose(open(s, 'n'))
+			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.wantEvents("CopyDropped bee")
+		},
+		"a mirror keeps the checkpoint at which it left until it joins": func(s *scene) {
+			for i, node := range []uint64{bee, cat} {
+				drop := s.proposal(proposesDrop, node)
+				drop.Checkpoint = checkpoint(50, 7+uint64(i))
+				s.propose(drop)
+			}
+			s.want("left at", s.peer(bee).LeftAt, checkpoint(50, 7))
+
+			s.propose(s.proposal(proposesAdd, bee))
+			s.want("left at", s.peer(bee).LeftAt, nil)
+		},
+	})
+}
+
+func TestNewerMirror(t *testing.T) {
+	proposeNewer := func(s *scene, confirmed *logv1.Checkpoint) {
+		s.volume.Replication.Epoch = epoch(70)
+		change := s.proposal(proposesNewer, bee)
+		change.Confirmed = confirmed
+		s.propose(change)
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"in the set, it makes the writer outdated": func(s *scene) {
+			proposeNewer(s, checkpoint(50, 9))
+			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
+			s.want("in sync", s.mirror(bee).InSync, true)
+		},
+		"with a checkpoint of the present session, it is dropped": func(s *scene) {
+			proposeNewer(s, checkpoint(70, 9))
+			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
+			s.want("in sync", s.mirror(bee).InSync, false)
+		},
+		"outside the set, it is left behind": func(s *scene) {
+			s.mirror(bee).InSync = false
+			proposeNewer(s, checkpoint(50, 9))
+			s.want("record", On(s.volume, bee), nil)
+			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
+			s.wantEvents("CopyOutdated bee")
+		},
+	})
+}
+
+func TestConditionOfMirror(t *testing.T) {
+	for name, c := range map[string]struct {
+		condition logv1.CopyCondition
+		isAbsent  bool
+		events    []string
+	}{
+		"a catch-up is no absence":             {catchingUp, false, nil},
+		"an unreachable mirror is absent":      {unreachable, true, []string{"CopyStalled bee"}},
+		"a slow mirror is absent":              {tooSlow, true, []string{"CopyStalled bee"}},
+		"an unreadable writer blames no other": {writerUnreadable, false, []string{"CopyStalled bee"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.mirror(bee).InSync = false
+
+			s.reportCondition(bee, c.condition)
+			s.want("absent", s.mirror(bee).AbsentSince != 0, c.isAbsent)
+			s.wantEvents(c.events...)
+
+			s.reportSession(&logv1.ReplicationReport{})
+			s.want("condition of an unlisted mirror", s.mirror(bee).Condition, noCondition)
+			s.want("absent since", s.mirror(bee).AbsentSince, 0)
+		})
+	}
+}
+
+// addOther adds a volume that has its writer on cat, and a mirror on bee.
+func (s *scene) addOther(m *logv1.Mirror) {
+	s.others = append(s.others, &logv1.ClusterVolume{Uid: "other", NodeId: cat, Copies: []*logv1.VolumeCopy{{NodeId: bee, Mirror: m}}})
+}
+
+func TestFourthCatchUpOfHostWaits(t *testing.T) {
+	for name, c := range map[string]struct {
+		change   func(*scene)
+		isQueued bool
+	}{
+		"while three others run":           {func(*scene) {}, true},
+		"until one has ended":              {func(s *scene) { s.others = s.others[1:] }, false},
+		"not for one that waits itself":    {func(s *scene) { s.others[0].Copies[0].Mirror.Queued = true }, false},
+		"not for those of a silent writer": {func(s *scene) { s.nodes[cat].Host.Suspect = true }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.mirror(bee).InSync = false
+			for range maxCatchUps {
+				s.addOther(&logv1.Mirror{Condition: catchingUp})
+			}
+			s.reportCondition(bee, catchingUp)
+			s.want("queued at first", s.peer(bee).Queued, true)
+
+			c.change(s)
+			s.plan()
+			s.want("queued", s.peer(bee).Queued, c.isQueued)
+		})
+	}
+}
+
+func TestRecoveryFromOutdatedWriter(t *testing.T) {
+	loseWriter := func(s *scene, fault logv1.FileFault) {
+		s.volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Made: true, Fault: fault}
+		s.mirror(bee).InSync = false
+		s.mirror(cat).InSync = false
+		s.mirror(cat).Partial = true
+	}
+	refusal := func(s *scene) string { return s.site.WhyNotRecoverable(s.volume, s.nodes[ant]).GetReason() }
+
+	runScenes(t, map[string]func(*scene){
+		"begins a new history, and keeps complete copies": func(s *scene) {
+			loseWriter(s, outdated)
+			s.want("refusal", refusal(s), "")
+
+			s.group.IsInUse = false
+			s.enter(func(e *Edit) { e.Volume.Replication.RecoverFrom = ant })
+			s.want("set", InSet(s.volume), []uint64{ant})
+			s.want("confirmed", s.order(ant).Confirmed, nil)
+			s.want("record of the complete copy", On(s.volume, bee), nil)
+			s.want("the partial copy is superseded", s.peer(cat).Superseded, true)
+		},
+		"is refused while a copy is current": func(s *scene) {
+			loseWriter(s, outdated)
+			s.mirror(bee).InSync = true
+			s.want("refusal", refusal(s), "RecoverHasCurrent")
+		},
+		"is refused for a shrunk file": func(s *scene) {
+			loseWriter(s, shrunk)
+			s.want("refusal", refusal(s), "RecoverNeedless")
+		},
+	})
+}
+
+func TestSearchWithCheckpoints(t *testing.T) {
+	search := func(s *scene, writersFault logv1.FileFault) {
+		members := []*logv1.CopyID{{NodeId: ant}, {NodeId: bee}}
+		labels := map[uint64]*logv1.CopyLabel{
+			ant: {Session: epoch(50), Wrote: epoch(50), Members: members, Confirmed: checkpoint(50, 2)},
+			bee: {Session: epoch(50), Confirmed: checkpoint(50, 8)},
+			cat: {Session: epoch(40), Confirmed: checkpoint(50, 99)},
+		}
+		s.enter(func(e *Edit) {
+			e.StartSearch()
+			for node, label := range labels {
+				r := &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: label, Key: key('m')}}
+				if node == ant {
+					r.Fault = writersFault
+				}
+				e.Find(node, r)
+			}
+		})
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"the writer must have what the copies of its session have confirmed": func(s *scene) {
+			search(s, 0)
+			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 8))
+		},
+		"only a copy outside the writer's set is superseded": func(s *scene) {
+			search(s, 0)
+			s.want("a member", s.peer(bee).Superseded, false)
+			s.want("another copy", s.peer(cat).Superseded, true)
+		},
+		"a shrunk file is not chosen": func(s *scene) {
+			search(s, shrunk)
+			s.want("searching", s.volume.Replication.Searching, true)
+		},
+	})
+}

@@ -1,0 +1,181 @@
+package copies
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"slices"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The hosts of a scene.
+const (
+	ant = iota + 1
+	bee
+	cat
+)
+
+// scene is a volume of 1 MiB whose session runs on ant. Its mirrors on bee and cat are in the set.
+type scene struct {
+	t     *testing.T
+	site  Site
+	group Group
+	nodes map[uint64]*logv1.Node
+	// others are the further volumes of the cluster.
+	others []*logv1.ClusterVolume
+	volume *logv1.ClusterVolume
+	// events and restarts are the results of the last entry.
+	events   []string
+	restarts bool
+}
+
+func newScene(t *testing.T) *scene {
+	s := &scene{t: t, nodes: map[uint64]*logv1.Node{}}
+	for id, name := range map[uint64]string{ant: "ant", bee: "bee", cat: "cat"} {
+		s.nodes[id] = &logv1.Node{Id: id, Name: name, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+	}
+
+	s.site = Site{
+		Generation: 1, Index: 100, Now: 1, Labels: noLabels,
+		Settings:      &logv1.Settings{CopyAbsenceMs: 60_000, VerifyIntervalMs: 86_400_000},
+		Node:          func(id uint64) *logv1.Node { return s.nodes[id] },
+		BusyOn:        func(uint64) []*logv1.ClusterVolume { return s.others },
+		HasAllReports: func() bool { return true },
+	}
+	s.group = Group{Host: ant, IsInUse: true, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
+
+	s.volume = &logv1.ClusterVolume{
+		Name: "data", Uid: "data", NodeId: ant, Node: "ant", OrderRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 3},
+		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		Replication: &logv1.Replication{Epoch: epoch(50), SessionKey: key('s'), Confirmed: checkpoint(50, 5)},
+	}
+	for _, node := range []uint64{bee, cat} {
+		m := &logv1.Mirror{InSync: true, Made: true, Key: key('m'), JoinedRevision: 60, VerifiedAt: 1}
+		s.volume.Copies = append(s.volume.Copies, &logv1.VolumeCopy{NodeId: node, SizeMib: 1, Mirror: m})
+	}
+	return s
+}
+
+func key(b byte) []byte { return bytes.Repeat([]byte{b}, keyBytes) }
+
+func epoch(index uint64) *logv1.Incarnation { return &logv1.Incarnation{Generation: 1, Index: index} }
+
+func checkpoint(session, count uint64) *logv1.Checkpoint {
+	return &logv1.Checkpoint{Epoch: epoch(session), Count: count}
+}
+
+// block returns the extent of one block of 4 KiB.
+func block(n uint64) *logv1.Extent { return &logv1.Extent{Offset: n * 4096, Length: 4096} }
+
+func (s *scene) mirror(node uint64) *logv1.Mirror { return On(s.volume, node).GetMirror() }
+
+func (s *scene) order(node uint64) *logv1.ReplicationOrder {
+	return s.site.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
+}
+
+// peer returns a mirror as the writer's order shows it.
+func (s *scene) peer(node uint64) *logv1.CopyPeer {
+	peers := s.order(s.volume.NodeId).Peers
+	return peers[slices.IndexFunc(peers, func(p *logv1.CopyPeer) bool { return p.Id.NodeId == node })]
+}
+
+// enter applies a log entry: a change, and then the steps that are due.
+func (s *scene) enter(change func(*Edit)) {
+	s.site.Index++
+	s.events = nil
+	s.restarts = false
+
+	e := s.site.Edit(s.volume)
+	change(e)
+	for {
+		s.volume = e.Volume
+		s.restarts = s.restarts || e.MustRestartGuest
+		for _, event := range e.Events {
+			s.events = append(s.events, event.Type+" "+event.Node)
+		}
+
+		s.group.Volumes = []*logv1.ClusterVolume{s.volume}
+		e = s.site.Plan(s.group)[0]
+		if !e.IsChanged() {
+			return
+		}
+	}
+}
+
+func (s *scene) plan() { s.enter(func(*Edit) {}) }
+
+// report applies the report of a host that has carried out its newest order.
+func (s *scene) report(node uint64, r *logv1.VolumeReport) {
+	s.enter(func(e *Edit) { e.Observe(node, r, s.volume.OrderRevision) })
+}
+
+func (s *scene) reportSession(r *logv1.ReplicationReport) {
+	s.report(s.volume.NodeId, &logv1.VolumeReport{Replication: r})
+}
+
+// proposal returns a proposal of the present session, with the present version.
+func (s *scene) proposal(kind logv1.SetChangeKind, node uint64) *logv1.SetChange {
+	return &logv1.SetChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Id: &logv1.CopyID{NodeId: node}}
+}
+
+// propose applies a proposal, from an inventory that is as old as its version.
+func (s *scene) propose(change *logv1.SetChange) {
+	r := &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Change: change}}
+	s.enter(func(e *Edit) { e.Observe(s.volume.NodeId, r, change.Version) })
+}
+
+func (s *scene) reportCondition(node uint64, condition logv1.CopyCondition) {
+	s.reportSession(&logv1.ReplicationReport{Progress: []*logv1.CopyProgress{{Id: &logv1.CopyID{NodeId: node}, Condition: condition}}})
+}
+
+// finishVerification reports the result of the verification that the writer's order has for a mirror.
+func (s *scene) finishVerification(node uint64, differences ...*logv1.Extent) {
+	change := s.proposal(proposesVerified, node)
+	change.Verification = s.peer(node).Verification.GetId()
+	change.Differences = differences
+	s.propose(change)
+}
+
+// verify orders a verification, and returns the reason of the refusal or "".
+func (s *scene) verify() (reason string) {
+	s.enter(func(e *Edit) { reason = e.Verify().GetReason() })
+	return reason
+}
+
+// repair orders a repair, and returns the reason of the refusal or "".
+func (s *scene) repair(from uint64) (reason string) {
+	s.enter(func(e *Edit) { reason = e.Repair(s.group, s.nodes[from]).GetReason() })
+	return reason
+}
+
+func (s *scene) want(what string, got, want any) {
+	s.t.Helper()
+	isEqual := fmt.Sprint(got) == fmt.Sprint(want)
+	if m, ok := got.(proto.Message); ok && want == nil {
+		isEqual = !m.ProtoReflect().IsValid()
+	}
+	if !isEqual {
+		s.t.Errorf("%s: got %v, want %v", what, got, want)
+	}
+}
+
+func (s *scene) wantEvents(events ...string) {
+	s.t.Helper()
+	s.want("events", s.events, events)
+}
+
+func (s *scene) wantDifferences(node uint64, extents ...*logv1.Extent) {
+	s.t.Helper()
+	s.want("differences on "+s.nodes[node].Name, s.mirror(node).Differences, extents)
+}
+
+// runScenes runs each case with a new scene.
+func runScenes(t *testing.T, cases map[string]func(*scene)) {
+	for name, run := range cases {
+		t.Run(name, func(t *testing.T) { run(newScene(t)) })
+	}
+}

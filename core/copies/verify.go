@@ -1,0 +1,137 @@
+package copies
+
+import (
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// A verification compares an in-sync mirror with the writer. One of the whole volume begins at a user's request, after
+// Settings.verify_interval_ms, and before the mirror is retired. One with extents is a step of a repair (repair.go).
+
+const (
+	reportOnly = logv1.Resolution_RESOLUTION_UNSPECIFIED
+	keepWriter = logv1.Resolution_RESOLUTION_KEEP_WRITER
+	keepMirror = logv1.Resolution_RESOLUTION_KEEP_MIRROR
+)
+
+// staysInSet reports whether a mirror, which may be nil, is in the set and not being retired.
+func staysInSet(m *logv1.Mirror) bool { return m.GetInSync() && !m.Retiring }
+
+// DifferingKiB returns the size of the regions in which a mirror differs from the writer, rounded up.
+func DifferingKiB(m *logv1.Mirror) uint64 {
+	var bytes uint64
+	for _, extent := range m.GetDifferences() {
+		bytes += extent.Length
+	}
+	return (bytes + 1023) / 1024
+}
+
+func refusal(t *text.Template, args ...any) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
+}
+
+// whyNotComparable returns why no session could compare the copies of a volume now, or nil.
+func (s Site) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
+	switch {
+	case v.Deleting:
+		return refusal(text.VolumeDeleting, v.Name)
+	case v.Replication == nil:
+		return refusal(text.VerifyWithoutCopies, v.Name)
+	case !s.hasUsableWriter(v):
+		return refusal(text.VerifyWithoutWriter, v.Name)
+	case v.Replication.Restoring:
+		return refusal(text.VerifyDuringRestore, v.Name)
+	}
+	return nil
+}
+
+// Verify orders the comparison of each mirror in the set with the writer, or returns a refusal.
+func (e *Edit) Verify() *logv1.Error {
+	v := e.Volume
+	if err := e.site.whyNotComparable(v); err != nil {
+		return err
+	}
+	if from := v.Replication.RepairFrom; from != 0 {
+		return refusal(text.RepairUnderWay, v.Name, e.site.Node(from).GetName())
+	}
+
+	hasMirror := false
+	for _, c := range v.Copies {
+		m := c.Mirror
+		if !staysInSet(m) {
+			continue
+		}
+		hasMirror = true
+
+		// A periodic verification begins again, because it may have passed the damage that the user suspects.
+		if !m.VerificationRequested {
+			e.startVerification(m, nil, reportOnly)
+			m.VerificationRequested = true
+		}
+	}
+
+	if !hasMirror {
+		return refusal(text.VerifyWithoutCopies, v.Name)
+	}
+	return nil
+}
+
+// startVerification replaces the verification of a mirror. Without extents, the whole volume is compared.
+func (e *Edit) startVerification(m *logv1.Mirror, extents []*logv1.Extent, resolution logv1.Resolution) {
+	clearVerification(m)
+	m.Verification = &logv1.Verification{Id: e.site.Index, Extents: extents, Resolution: resolution}
+	e.Reorder()
+}
+
+func clearVerification(m *logv1.Mirror) {
+	m.Verification = nil
+	m.VerificationRequested = false
+	m.Percent = 0
+}
+
+// endsVerification reports whether a proposal has the result of the present verification of a mirror, which may be nil.
+func endsVerification(change *logv1.SetChange, m *logv1.Mirror) bool {
+	return m.GetVerification() != nil && m.Verification.Id == change.Verification
+}
+
+// finishVerification stores the untrusted result of a verification.
+func (e *Edit) finishVerification(c *logv1.VolumeCopy, differences []*logv1.Extent) {
+	m := c.Mirror
+	finished, wasRequested := m.Verification, m.VerificationRequested
+	clearVerification(m)
+	m.Differences = clipExtents(differences, e.Volume.Spec.SizeMib<<20)
+
+	if isRepairStep(finished) {
+		e.finishRepairStep(c, finished.Resolution)
+		return
+	}
+
+	e.noteCompared(m)
+	differs := len(m.Differences) > 0
+	switch {
+	case differs && m.Retiring:
+		e.addEvent("CopyDiffers", c.NodeId, text.RetiredCopyDiffers, e.Volume.Node, DifferingKiB(m))
+	case differs:
+		e.addEvent("CopyDiffers", c.NodeId, text.CopyDiffers, e.Volume.Node, DifferingKiB(m))
+	case wasRequested:
+		e.addEvent("CopyVerified", c.NodeId, text.CopyVerified)
+	}
+}
+
+// clipExtents returns a valid list of differences that covers the parts of extents inside a volume.
+func clipExtents(extents []*logv1.Extent, sizeBytes uint64) []*logv1.Extent {
+	var inside []*logv1.Extent
+	for _, extent := range extents {
+		if offset := extent.GetOffset(); offset < sizeBytes {
+			inside = append(inside, &logv1.Extent{Offset: offset, Length: min(extent.GetLength(), sizeBytes-offset)})
+		}
+	}
+	return replica.UniteExtents(inside)
+}
+
+// noteCompared records that a whole mirror has just been compared with the writer.
+func (e *Edit) noteCompared(m *logv1.Mirror) {
+	m.VerifiedAt = max(e.site.Now, 1)
+	m.VerifyTime = e.site.WallTime
+}

@@ -1,0 +1,198 @@
+package copies
+
+import (
+	"math"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestRequestedVerification(t *testing.T) {
+	runScenes(t, map[string]func(*scene){
+		"reports the result of each mirror": func(s *scene) {
+			s.want("refusal", s.verify(), "")
+			s.site.Now = 77
+
+			s.finishVerification(bee)
+			s.wantEvents("CopyVerified bee")
+			s.want("verified at", s.mirror(bee).VerifiedAt, 77)
+
+			s.finishVerification(cat, block(3))
+			s.wantEvents("CopyDiffers cat")
+			s.want("differences in the order", s.peer(cat).Differences, []*logv1.Extent{block(3)})
+			s.want("set", InSet(s.volume), []uint64{ant, bee, cat})
+		},
+		"replaces the earlier differences": func(s *scene) {
+			s.mirror(bee).Differences = []*logv1.Extent{block(1)}
+			s.verify()
+			s.finishVerification(bee, block(3))
+			s.wantDifferences(bee, block(3))
+		},
+		"clips differences to the volume": func(s *scene) {
+			s.verify()
+			s.finishVerification(bee, &logv1.Extent{Offset: 255 * 4096, Length: math.MaxUint64}, block(300), block(1))
+			s.wantDifferences(bee, block(1), block(255))
+		},
+		"ignores the result of another verification": func(s *scene) {
+			s.verify()
+			s.propose(s.proposal(proposesVerified, bee))
+			s.want("is under way", s.peer(bee).Verification != nil, true)
+		},
+		"ends when the mirror leaves the set": func(s *scene) {
+			s.verify()
+			s.propose(s.proposal(proposesDrop, bee))
+			s.want("verification", s.peer(bee).Verification, nil)
+		},
+		"needs a mirror in the set": func(s *scene) {
+			s.mirror(bee).InSync = false
+			s.mirror(cat).InSync = false
+			s.want("refusal", s.verify(), "VerifyWithoutCopies")
+		},
+		"needs a writer": func(s *scene) {
+			s.nodes[ant].Host.Suspect = true
+			s.want("refusal", s.verify(), "VerifyWithoutWriter")
+		},
+	})
+}
+
+func TestDifferencesAreKept(t *testing.T) {
+	runScenes(t, map[string]func(*scene){
+		"by a promotion, relative to the new writer": func(s *scene) {
+			s.mirror(bee).Differences = []*logv1.Extent{block(1)}
+			s.mirror(bee).VerifiedAt = 7
+			s.mirror(cat).Differences = []*logv1.Extent{block(5)}
+
+			s.group.Host = bee
+			s.enter(func(e *Edit) { e.Promote(bee) })
+			s.wantDifferences(ant, block(1))
+			s.wantDifferences(cat, block(1), block(5))
+			s.want("verified at", s.mirror(ant).VerifiedAt, 7)
+		},
+		"in a left-behind disk, when their mirror is retired": func(s *scene) {
+			s.mirror(cat).Differences = []*logv1.Extent{block(1)}
+			s.enter(func(e *Edit) { e.SetWanted(2) })
+			s.propose(s.proposal(proposesDrop, cat))
+			s.want("record", On(s.volume, cat), nil)
+		},
+	})
+}
+
+func TestRepair(t *testing.T) {
+	rot := func(s *scene, node uint64) { s.mirror(node).Differences = []*logv1.Extent{block(1), block(5)} }
+	wantStep := func(s *scene, node uint64, resolution logv1.Resolution, extents ...*logv1.Extent) {
+		s.t.Helper()
+		s.want("resolution", s.peer(node).Verification.GetResolution(), resolution)
+		s.want("extents", s.peer(node).Verification.GetExtents(), extents)
+	}
+	wantEnded := func(s *scene) {
+		s.t.Helper()
+		s.want("repair from", s.volume.Replication.RepairFrom, 0)
+		for _, c := range s.volume.Copies {
+			s.want("verification", c.Mirror.Verification, nil)
+		}
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"from the writer overwrites only the mirror that differs": func(s *scene) {
+			rot(s, bee)
+			s.want("refusal", s.repair(ant), "")
+			s.want("restarts", s.restarts, false)
+			wantStep(s, bee, keepWriter, block(1), block(5))
+			s.want("verification of the equal mirror", s.peer(cat).Verification, nil)
+
+			s.finishVerification(bee)
+			s.wantEvents("CopyRepaired bee")
+			wantEnded(s)
+		},
+		"from a mirror changes the writer where it still differs, and then the others": func(s *scene) {
+			rot(s, bee)
+			s.repair(bee)
+			s.want("restarts before the comparison", s.restarts, false)
+			wantStep(s, bee, reportOnly, block(1), block(5))
+
+			s.finishVerification(bee, block(5))
+			s.want("restarts", s.restarts, true)
+			wantStep(s, bee, keepMirror, block(5))
+
+			s.finishVerification(bee)
+			s.wantEvents("CopyRepaired ant")
+			wantStep(s, cat, keepWriter, block(5))
+
+			s.finishVerification(cat)
+			wantEnded(s)
+		},
+		"restarts no guest that has overwritten the differences": func(s *scene) {
+			rot(s, bee)
+			s.repair(bee)
+			s.finishVerification(bee)
+			s.want("restarts", s.restarts, false)
+			wantEnded(s)
+		},
+		"from a mirror that equals the writer restarts no guest": func(s *scene) {
+			rot(s, bee)
+			s.repair(cat)
+			s.want("restarts", s.restarts, false)
+			wantStep(s, bee, keepWriter, block(1), block(5))
+		},
+		"is cancelled by the Drop of its source, and the writer may have changed": func(s *scene) {
+			rot(s, bee)
+			s.repair(bee)
+			s.finishVerification(bee, block(5))
+			s.propose(s.proposal(proposesDrop, bee))
+			s.wantEvents("CopyDropped bee", "RepairCancelled bee")
+			s.wantDifferences(cat, block(5))
+			wantEnded(s)
+		},
+		"is cancelled by a promotion": func(s *scene) {
+			rot(s, bee)
+			s.repair(ant)
+			s.group.Host = cat
+			s.enter(func(e *Edit) { e.Promote(cat) })
+			s.wantEvents("RepairCancelled ant", "CopyPromoted cat")
+			wantEnded(s)
+		},
+		"is cancelled if a step does not help": func(s *scene) {
+			rot(s, bee)
+			s.repair(ant)
+			s.finishVerification(bee, block(1))
+			s.wantEvents("RepairCancelled ant")
+			wantEnded(s)
+		},
+		"keeps its source from being retired": func(s *scene) {
+			rot(s, cat)
+			s.repair(cat)
+			s.enter(func(e *Edit) { e.SetWanted(1) })
+			s.want("retiring", s.mirror(cat).Retiring, false)
+		},
+		"fills unreadable blocks until the mirror has joined": func(s *scene) {
+			s.mirror(bee).InSync = false
+			s.reportCondition(bee, writerUnreadable)
+			s.want("refusal of a recovery", s.site.WhyNotRecoverable(s.volume, s.nodes[bee]).GetReason(), "RecoverUnreadable")
+
+			s.repair(bee)
+			s.reportCondition(bee, catchingUp)
+			s.want("fills", s.peer(bee).FillsUnreadable, true)
+
+			s.propose(s.proposal(proposesAdd, bee))
+			s.want("fills", s.peer(bee).FillsUnreadable, false)
+			s.wantEvents("CopyAdded bee", "CopyRepaired ant")
+			wantEnded(s)
+		},
+	})
+
+	for reason, prepare := range map[string]func(*scene){
+		"RepairNeedless":        func(s *scene) { s.mirror(bee).Differences = nil },
+		"RepairWithoutSource":   func(s *scene) { s.mirror(bee).InSync = false },
+		"RepairUnderWay":        func(s *scene) { s.repair(ant) },
+		"RepairDuringMigration": func(s *scene) { s.group.Target = cat },
+		"RepairWhileRead":       func(s *scene) { s.group.HasReader = true },
+		"RepairWhilePaused":     func(s *scene) { s.group.IsPaused = true },
+	} {
+		t.Run("is refused with "+reason, func(t *testing.T) {
+			s := newScene(t)
+			rot(s, bee)
+			prepare(s)
+			s.want("refusal", s.repair(bee), reason)
+		})
+	}
+}

@@ -22,6 +22,8 @@ type Template struct {
 	State  []byte    // of the devices
 	Memory shim.File // valid until Close
 	memory *os.File
+	// checked describes the file of a loaded template after its last use, at which it had the right checksum.
+	checked os.FileInfo
 }
 
 // Close releases the template, which may be nil.
@@ -43,7 +45,7 @@ func newTemplate(name string, memory *os.File, state []byte) (*Template, error) 
 		return nil, err
 	}
 	file := shim.File{Path: fmt.Sprintf("/proc/%s/fd/%d", self, fd), Device: st.Dev, Inode: st.Ino}
-	return &Template{name, state, file, os.NewFile(uintptr(fd), name)}, nil
+	return &Template{Name: name, State: state, Memory: file, memory: os.NewFile(uintptr(fd), name)}, nil
 }
 
 // MaxState limits the state of the devices, in bytes.

@@ -110,16 +110,35 @@ func (s *Store) open(ctx context.Context, r Recipe) (t *Template, err error) {
 	if err := s.checkPrivate(); err != nil {
 		return nil, err
 	}
+	if s.hasChanged(r.Name) {
+		s.unload(r.Name)
+	}
 	if err := os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Now()); err != nil {
 		return nil, err
 	}
+	info, err := os.Stat(s.pathOf(r.Name))
+	if err != nil {
+		return nil, err
+	}
+
 	if t = s.loaded[r.Name]; t == nil {
 		if t, err = readFile(ctx, s.pathOf(r.Name), r.Sealed); err != nil {
 			return nil, err
 		}
 		s.loaded[r.Name] = t
 	}
+	t.checked = info
 	return newTemplate(r.Name, t.memory, t.State)
+}
+
+// hasChanged reports whether the file of a loaded template was modified since its last use. Guests can map that file.
+func (s *Store) hasChanged(name string) bool {
+	t := s.loaded[name]
+	if t == nil {
+		return false
+	}
+	now, err := os.Stat(s.pathOf(name))
+	return err != nil || now.Size() != t.checked.Size() || !now.ModTime().Equal(t.checked.ModTime())
 }
 
 // Discard deletes a template from which a VM has failed to start. The next one is created after a delay, which doubles each time.

@@ -88,3 +88,16 @@ func TestDelayGrowsWithEachDiscardedTemplate(t *testing.T) {
 		}
 	}
 }
+
+func TestLoadedTemplateIsReplacedAfterItsFileHasShrunk(t *testing.T) {
+	s, r := newTestStore(t, false)
+	s.Open(t.Context(), r).Close()
+
+	path := s.pathOf(r.Name)
+	if err := errors.Join(os.Chmod(path, 0o600), os.Truncate(path, 1<<19)); err != nil {
+		t.Fatal(err)
+	}
+	if s.Open(t.Context(), r) != nil || len(s.wanted) != 1 {
+		t.Error("the template is used, or is not created again")
+	}
+}

@@ -101,6 +101,10 @@ func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
 	if r.Copy != o.Copy {
 		return errOtherCopy
 	}
+	// A label would record the size of a shrunk file as the right one.
+	if err := v.CheckSize(o.Uid); err != nil {
+		return err
+	}
 	if err := errors.Join(v.finishConversion(r), blockserver.CreateLabel(v.dirOf(o.Uid), firstLabel(o))); err != nil {
 		return err
 	}
@@ -168,7 +172,7 @@ func (v *Volumes) syncServers() {
 			continue
 		}
 		isUsable := err == nil && v.isRaw(r) && v.busy[uid] == "" && blockserver.HasLabel(v.dirOf(uid))
-		if isUsable {
+		if isUsable && v.CheckSize(uid) == nil { // the first session would copy a shrunk file
 			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: o, IsIdle: !v.needsServer(o)})
 		}
 	}
@@ -382,7 +386,9 @@ func (v *Volumes) startConversion(r volumeRecord) error {
 		err := v.convert(r)
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		if r.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW; err == nil {
+		r.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+		r.Bytes = 0 // applyOrders records the size of the new file, which may be smaller
+		if err == nil {
 			err = vmdir.WriteJSON(v.dirOf(r.UID), volumeFile, r)
 		}
 		if err != nil {

@@ -40,7 +40,12 @@ func (v *Volumes) RestoreOwn(ctx context.Context, vm, snapshot string, mounts []
 		if st, err := os.Stat(from); err == nil && uint64(st.Size()) > m.Volume.SizeMib<<20 {
 			return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", m.Disk, st.Size(), m.Volume.SizeMib)
 		}
-		if err := hostfs.CopyFile(ctx, from, filepath.Join(tmp, m.Volume.Uid)); err != nil {
+		restored := filepath.Join(tmp, m.Volume.Uid)
+		if err := hostfs.CopyFile(ctx, from, restored); err != nil {
+			return err
+		}
+		// The disk may have grown since the snapshot, and a smaller file would count as shrunk.
+		if err := os.Truncate(restored, int64(m.Volume.SizeMib)<<20); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,8 @@
 // Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a
 // snapshot is complete or absent, and the Recover methods remove the temporary files.
 //
+// A file that is smaller than it was has lost data, and is never used or grown: see size.go.
+//
 // Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
 // a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
 //

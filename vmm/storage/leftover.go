@@ -49,7 +49,9 @@ type Leftovers struct {
 
 // NewLeftovers returns the left-behind files below the directory state.
 func NewLeftovers(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Leftovers {
-	return &Leftovers{root: filepath.Join(state, "left"), trash: trash, log: log, volumes: v, snapshots: s}
+	l := &Leftovers{root: filepath.Join(state, "left"), trash: trash, log: log, volumes: v, snapshots: s}
+	v.leftovers = l
+	return l
 }
 
 // Leftover describes a left-behind disk, and is stored as left.json.
@@ -61,11 +63,17 @@ type Leftover struct {
 	Reason string    `json:"reason"`
 	Bytes  int64     `json:"bytes"` // allocated size
 	Time   time.Time `json:"time"`
+	// FileBytes is the size that the file has durably had: see size.go.
+	FileBytes int64 `json:"fileBytes,omitempty"`
 }
 
 // Add moves a file or directory to the left-behind files.
 func (l *Leftovers) Add(path string, r Leftover) error {
 	r.Time, r.Bytes = time.Now().UTC(), hostfs.Usage(path)
+	size, err := SizeToRecord(path, r.FileBytes)
+	warnIfError(l.log, "failed to sync a left-behind disk", err)
+	r.FileBytes = size
+
 	id := hostfs.ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
 	dir := filepath.Join(l.root, id)
 	tmp := dir + tempSuffix
@@ -170,6 +178,9 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 		if isHardLinked(st) {
 			continue
 		}
+		if CheckSize(data, r.FileBytes) != nil {
+			d.Reason += "; " + ErrShrunk.Error()
+		}
 		if err == nil && st.Mode().IsRegular() {
 			d.Format, d.SizeMib = logv1.VolumeFormat_VOLUME_FORMAT_RAW, uint64(st.Size()+1<<20-1)>>20
 		}
@@ -200,8 +211,10 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		v.log.Warn("failed to list the volumes", "err", err)
 	}
 	for _, r := range inv.GetVolumes() {
+		// Without a fault, an error can mean that the id of the copy is unreadable.
+		mayBeAnyCopy := r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
 		if r.Absent || r.Arriving || slices.ContainsFunc(v.orders, func(o *logv1.VolumeOrder) bool {
-			return o.Uid == r.Uid && (o.Replication == nil || o.Copy == r.Copy || r.Error != "")
+			return o.Uid == r.Uid && (o.Replication == nil || o.Copy == r.Copy || mayBeAnyCopy)
 		}) {
 			continue
 		}
@@ -211,6 +224,9 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		reason := "the cluster has no record of this volume"
 		if r.Replication.GetLabel().GetWrote() != nil {
 			reason = "an earlier writer of this volume, which may have writes that the present one lacks"
+		}
+		if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
+			reason += "; " + ErrShrunk.Error()
 		}
 		list = append(list, &logv1.LeftDisk{
 			Id: r.Uid, Disk: r.Name, Reason: reason, Path: v.DiskPath(r.Uid),
@@ -327,6 +343,9 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	}
 	if d.Format == 0 {
 		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrLeftover, d.Path)
+	}
+	if err := l.checkSize(d, dir); err != nil {
+		return fmt.Errorf("%w: %w", ErrLeftover, err)
 	}
 	o, done, err := l.volumes.reserve(ctx, volume)
 	if err != nil {

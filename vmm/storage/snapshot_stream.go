@@ -31,6 +31,10 @@ func (s *Snapshots) Send(ctx context.Context, uid string, send func(*logv1.Volum
 	if err != nil {
 		return err
 	}
+	// Otherwise the damage would show only when the backup is needed.
+	if err := m.Verify(ctx, dir); err != nil {
+		return fmt.Errorf("%w: %w", ErrTransfer, err)
+	}
 	for _, saved := range append([]SavedFile{{Name: ManifestName}}, m.Files...) {
 		if !filepath.IsLocal(saved.Name) {
 			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, saved.Name)

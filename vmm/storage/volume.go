@@ -48,6 +48,7 @@ type Volumes struct {
 	observe     func(*logv1.VolumeInventory)
 	log         *slog.Logger
 	servers     *blockserver.Supervisor
+	leftovers   *Leftovers      // set by NewLeftovers
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 
@@ -87,6 +88,8 @@ type volumeRecord struct {
 	// Volumes.
 	Copy     uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
+	// Bytes is the size that the file has durably had, or 0: see size.go.
+	Bytes int64 `json:"bytes,omitempty"`
 }
 
 // NewVolumes returns the volumes below the directory state. observe gets each new inventory.
@@ -291,13 +294,22 @@ func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) e
 			return err
 		}
 	}
-	if err := vmdir.WriteJSON(tmp, volumeFile, volumeRecord{1, o.Uid, o.Name, o.Format, o.Copy, o.Arriving}); err != nil {
+
+	record := volumeRecord{Version: 1, UID: o.Uid, Name: o.Name, Format: o.Format, Copy: o.Copy, Arriving: o.Arriving}
+	if !isMirror(o) {
+		size, err := SizeToRecord(filepath.Join(tmp, volumeDisk), 0)
+		if err != nil {
+			return err
+		}
+		record.Bytes = size
+	}
+	if err := vmdir.WriteJSON(tmp, volumeFile, record); err != nil {
 		return err
 	}
 	return durable.Rename(tmp, v.dirOf(o.Uid))
 }
 
-// grow grows an unused volume to the ordered size.
+// grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.
 func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 	current, err := v.inspect(o.Uid)
 	if err != nil {
@@ -307,7 +319,7 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 		return fmt.Errorf("the volume should have the format %v, and %s has %v", o.Format, v.dirOf(o.Uid), current.Format)
 	}
 	if current.SizeMib >= o.SizeMib {
-		return nil
+		return v.recordSize(o)
 	}
 	size := int64(o.SizeMib) << 20
 	if err := v.checkSpace(reservedBytes(o, size-int64(current.SizeMib)<<20)); err != nil {
@@ -326,7 +338,10 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 	} else {
 		err = f.Truncate(size)
 	}
-	return errors.Join(err, f.Sync())
+	if err := errors.Join(err, f.Sync()); err != nil {
+		return err
+	}
+	return v.recordSize(o)
 }
 
 // remove deletes a volume, unless it is in use.
@@ -348,6 +363,9 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	}
 	if why != "" {
 		return fmt.Errorf("can't remove the volume %s: %s", o.Name, why)
+	}
+	if err := v.keepIfShrunk(o.Uid); err != nil {
+		return fmt.Errorf("can't remove the volume %s: %w", o.Name, err)
 	}
 	delete(v.existed, o.Uid)
 	trash := filepath.Join(v.trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
@@ -396,12 +414,16 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 	}
 	size := st.Size()
 	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		if size, err = qcow2.Size(f); err != nil {
-			return out, err
-		}
+		size, err = qcow2.Size(f)
 	}
 	out.SizeMib = uint64(size) >> 20
-	return out, nil
+
+	// A shrunk qcow2 file may also lack its header.
+	if shrunk := v.CheckSize(uid); shrunk != nil {
+		out.Fault = logv1.FileFault_FILE_FAULT_SHRUNK
+		return out, shrunk
+	}
+	return out, err
 }
 
 // list returns all local volumes, and those that could not be created. A volume that was
@@ -424,7 +446,8 @@ func (v *Volumes) list() (*logv1.VolumeInventory, error) {
 			r = &logv1.VolumeReport{Uid: uid}
 		}
 		v.existed[uid], v.lastCopy[uid] = !r.Arriving, r.Copy
-		if r.Error = v.failed[uid]; r.Error == "" && err != nil {
+		r.Error = v.failed[uid]
+		if errors.Is(err, ErrShrunk) || (err != nil && r.Error == "") {
 			r.Error = err.Error()
 		}
 		v.reportCopy(r)

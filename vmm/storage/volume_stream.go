@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -115,6 +116,9 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 		}
 	}
 	why := v.busy[uid]
+	if errors.Is(err, ErrShrunk) {
+		return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
+	}
 	if r, e := v.readRecord(uid); e == nil && err == nil {
 		err = v.finishConversion(r)
 	}

@@ -168,7 +168,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	s := newVolumeFixture(t, state)
 	a, b := volumeOrder("1-1", 8, rawFormat), volumeOrder("1-2", 8, qcow2Format)
 	s.SetOrders(orderList(a, b), 1)
-	if err := os.WriteFile(s.DiskPath("1-2"), []byte("no image"), 0o600); err != nil {
+	if err := os.WriteFile(s.DiskPath("1-2"), make([]byte, 2<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {

@@ -1,0 +1,211 @@
+package storage
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+)
+
+func resize(t *testing.T, path string, size int64) {
+	t.Helper()
+	if err := os.Truncate(path, size); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func sizeOf(t *testing.T, path string) int64 {
+	t.Helper()
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return info.Size()
+}
+
+// wantShrunk fails unless the volume of an order is reported as shrunk, can't be used, and keeps its size.
+func (s *volumeFixture) wantShrunk(o *logv1.VolumeOrder, size int64) {
+	s.t.Helper()
+	path := s.DiskPath(o.Uid)
+	s.SetOrders(orderList(o), s.revision+1)
+	if r := s.reportOf(o.Uid); r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK || !strings.Contains(r.Error, path) {
+		s.t.Errorf("reported %v", r)
+	}
+	if _, err := s.Acquire("late", volumeMount(o, true)); err == nil {
+		s.t.Error("a VM can open the volume")
+	}
+	s.Release("late")
+	if _, _, err := s.CheckReadable(o.Uid); err == nil {
+		s.t.Error("the volume can be exported")
+	}
+	if now := sizeOf(s.t, path); now != size {
+		s.t.Errorf("the file was changed from %d to %d bytes", size, now)
+	}
+}
+
+func (s *volumeFixture) leftovers() *Leftovers {
+	s.t.Helper()
+	state, log := filepath.Dir(s.root), slog.New(slog.DiscardHandler)
+	left := NewLeftovers(state, s.trash, log, s.Volumes, NewSnapshots(state, s.trash, log, nil))
+	if err := left.Recover(); err != nil {
+		s.t.Fatal(err)
+	}
+	return left
+}
+
+func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		format logv1.VolumeFormat
+		size   int64
+	}{
+		"an empty raw file":             {rawFormat, 0},
+		"a raw file without one byte":   {rawFormat, 8<<20 - 1},
+		"an empty qcow2 file":           {qcow2Format, 0},
+		"a qcow2 file with only a head": {qcow2Format, 4096},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := t.TempDir()
+			s := newVolumeFixture(t, state)
+			o := volumeOrder("1-1", 8, c.format)
+			s.SetOrders(orderList(o), 1)
+			path := s.DiskPath(o.Uid)
+			whole, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			resize(t, path, c.size)
+			s = newVolumeFixture(t, state) // the next daemon
+			s.wantShrunk(o, c.size)
+
+			if err := os.WriteFile(path, whole, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			s.RetryOrders()
+			if r := s.reportOf(o.Uid); r.Fault != 0 || r.Error != "" || r.SizeMib != 8 {
+				t.Errorf("with its file back, the volume is reported as %v", r)
+			}
+		})
+	}
+}
+
+func TestGrownVolumeMustKeepItsNewSize(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
+	grown := volumeOrder("1-1", 16, rawFormat)
+	s.SetOrders(orderList(grown), 2)
+
+	resize(t, s.DiskPath("1-1"), 8<<20)
+	s.wantShrunk(grown, 8<<20)
+}
+
+func TestQcow2VolumeMustKeepTheClustersOfItsGuest(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 8, qcow2Format)
+	s.SetOrders(orderList(o), 1)
+	path := s.DiskPath(o.Uid)
+	blank := sizeOf(t, path)
+
+	if _, err := s.Acquire("a", volumeMount(o, false)); err != nil {
+		t.Fatal(err)
+	}
+	resize(t, path, blank+1<<20)
+	s.Release("a")
+	s.RetryOrders()
+
+	resize(t, path, blank)
+	s.wantShrunk(o, blank)
+}
+
+func TestShrunkVolumeGetsNoFurtherReader(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 8, rawFormat)
+	if _, err := s.Acquire("first", volumeMount(o, true)); err != nil {
+		t.Fatal(err)
+	}
+
+	resize(t, s.DiskPath(o.Uid), 1<<20)
+	s.wantShrunk(o, 1<<20)
+}
+
+func TestShrunkVolumeGetsNoCopies(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.SetOrders(orderList(o), 1)
+
+	resize(t, s.DiskPath(o.Uid), 1<<20)
+	o.Replication = &logv1.ReplicationOrder{Writer: true}
+	s.wantShrunk(o, 1<<20)
+	if blockserver.HasLabel(s.dirOf(o.Uid)) {
+		t.Error("the volume has got a label")
+	}
+}
+
+func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	left := s.leftovers()
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.SetOrders(orderList(o), 1)
+	if err := os.WriteFile(s.DiskPath(o.Uid), []byte("the rest"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	o.Remove = true
+	s.SetOrders(orderList(o), 2)
+	list, err := left.List()
+	if err != nil || len(list) != 1 || s.exists(o.Uid) {
+		t.Fatalf("left behind: %v, %v", list, err)
+	}
+	if rest, err := os.ReadFile(list[0].Path); string(rest) != "the rest" {
+		t.Errorf("the file has %q: %v", rest, err)
+	}
+}
+
+func TestShrunkLeftoverIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
+	for name, leave := range map[string]func(*volumeFixture, *Leftovers) error{
+		"a volume that the cluster does not know": func(s *volumeFixture, _ *Leftovers) error {
+			s.SetOrders(orderList(volumeOrder("1-1", 2, rawFormat)), 1)
+			return nil
+		},
+		"a disk of a VM": func(s *volumeFixture, left *Leftovers) error {
+			path := filepath.Join(filepath.Dir(s.root), "data.raw")
+			if err := os.WriteFile(path, make([]byte, 2<<20), 0o600); err != nil {
+				return err
+			}
+			return left.Add(path, Leftover{Disk: "data"})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newVolumeFixture(t, t.TempDir())
+			left := s.leftovers()
+			if err := leave(s, left); err != nil {
+				t.Fatal(err)
+			}
+			s.SetOrders(nil, 2)
+			list, err := left.List()
+			if err != nil || len(list) != 1 {
+				t.Fatalf("left behind: %v, %v", list, err)
+			}
+			attach := func(mib uint64) error {
+				o := volumeOrder("1-2", mib, rawFormat)
+				o.Written = true
+				s.SetOrders(orderList(o), s.revision+1)
+				return left.Attach(t.Context(), list[0].Id, o.Uid)
+			}
+
+			resize(t, list[0].Path, 1<<20)
+			if err := attach(1); err == nil || !strings.Contains(err.Error(), "truncate -s 2097152 "+list[0].Path) {
+				t.Fatalf("the short file: %v", err)
+			}
+
+			resize(t, list[0].Path, 2<<20)
+			if err := attach(2); err != nil {
+				t.Errorf("the extended file: %v", err)
+			}
+		})
+	}
+}

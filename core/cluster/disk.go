@@ -207,7 +207,7 @@ func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
 			d.Started = d.Started || owndisk.IsFirstRun(d, o)
 		default:
-			d.Made, d.Missing = true, text.HostLacksIt.With(n.Name)
+			d.Made, d.Missing = true, text.HostLacksDisk.With(n.Name)
 			tx.addEvent("DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		return d

@@ -542,7 +542,7 @@ func TestDiskRecordFollowsReports(t *testing.T) {
 	data, logs := s.freshDisk("data", "ant"), s.freshDisk("logs", "ant")
 	s.wantVM("web", fields{"Disks": []*logv1.VMDisk{data, logs}})
 	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Made": false})
-	lacks, lost := text.HostLacksIt.With("ant"), fields{"Disks": nil, "MissingDisks": []string{data.Uid}}
+	lacks, lost := text.HostLacksDisk.With("ant"), fields{"Disks": nil, "MissingDisks": []string{data.Uid}}
 	s.observe("web", lost)
 	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", lacks)})
 	s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "Missing": lacks}), "Disks.1": logs})
@@ -563,7 +563,7 @@ func TestStartNamesExactlyTheMissingDisks(t *testing.T) {
 	start := func(disks ...string) *logv1.PowerOp { return &logv1.PowerOp{Name: "web", Run: true, NewDisks: disks} }
 	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(vm)[:2]})
 	s.refuseField(start("kept"), codeInvalid, "new_disks", text.DiskNotMissing, "web", "kept")
-	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksIt.With("ant"), text.DiskChoices.With("web", "data,logs"))
+	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksDisk.With("ant"), text.DiskChoices.With("web", "data,logs"))
 	s.fork().accept(&logv1.PowerOp{Name: "web"})
 	s.accept(start("data", "logs"))
 	s.wantEvent("DisksGivenUp", "web", "ant", text.DisksGivenUp.With("data, logs"))

@@ -95,6 +95,7 @@ var (
 	HostHypervisorLacks   = define("HostHypervisorLacks", "the %[1]s on its host %[2]s does not support %[3]s", "")
 	HostIsDeletingIt      = define("HostIsDeletingIt", "the host %[1]s is deleting the volume", "")
 	HostIsStoppingIt      = define("HostIsStoppingIt", "the host %[1]s is stopping the VM", "")
+	HostLacksDisk         = define("HostLacksDisk", "its file on the host %[1]s is gone, or is smaller than it was", "")
 	HostLacksIt           = define("HostLacksIt", "the host %[1]s does not have the file any more", "")
 	HostLacksLabel        = define("HostLacksLabel", "does not have the label %[1]s=%[2]s", "")
 	HostLost              = define("HostLost", "the host %[1]s was lost, and all its leases have expired", "")

@@ -9,7 +9,16 @@ import (
 var (
 	interpreter = regexp.MustCompile(`^#! *(/\S+)`)
 	pathLine    = regexp.MustCompile(`(?m)^[ \t]*PATH=\$PATH:\S+$`)
+	imageTest   = regexp.MustCompile(`(?m)^[ \t]*if \[ ! -e '([^']+)' \]; then$`)
 )
+
+// VolumeImages returns the paths of the volumes that a runner creates if they are missing: see FormatCommand.
+func VolumeImages(runner string) (images []string) {
+	for _, match := range imageTest.FindAllStringSubmatch(string(readScript(runner)), -1) {
+		images = append(images, match[1])
+	}
+	return images
+}
 
 // FormatCommand returns the part of a runner's script that creates a volume in the working directory and formats it.
 // microvm.nix writes that part for each volume with autoCreate (lib/volumes.nix).

@@ -35,14 +35,28 @@ func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, mom
 		return ctx.Err()
 	case session = <-sessions:
 	}
-	capturer, ok := session.(driver.Capturer)
-	switch {
-	case session == nil:
+	if session == nil {
 		return ErrNotRunning
-	case !ok:
+	}
+	if err := v.awaitSizeCheck(ctx); err != nil {
+		return err
+	}
+	capturer, ok := session.(driver.Capturer)
+	if !ok {
 		return errors.New("the hypervisor can't copy the disks of a running VM")
+	}
+
+	// A file may shrink during the copy. Without its end message, a disk is incomplete.
+	sendChecked := func(data *logv1.VolumeData) error {
+		if data.GetEnd() == nil {
+			return send(data)
+		}
+		if err := v.awaitSizeCheck(ctx); err != nil {
+			return err
+		}
+		return send(data)
 	}
 	return backup.Source{Session: capturer, Dir: v.paths.State, Files: files, WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
 		return h.agents.WithConn(ctx, v.paths.Run, do)
-	}}.Send(ctx, disks, moment, send)
+	}}.Send(ctx, disks, moment, sendChecked)
 }

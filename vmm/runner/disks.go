@@ -29,7 +29,7 @@ import (
 //
 // A start takes only files with the uid that its assignment names. A file with another uid
 // is left behind (storage.Leftovers). A disk that was made before and is missing fails the start: an
-// empty disk in its place would hide the loss.
+// empty disk in its place would hide the loss. So does a disk that is smaller than it was: see disk_sizes.go.
 
 // directoryDisk is the name of the disk that is the whole working directory.
 const directoryDisk = "directory"
@@ -41,6 +41,8 @@ type ownDisk struct {
 	Path string `json:"path"`
 	// Created is set once a start has seen the file.
 	Created bool `json:"made,omitempty"`
+	// Sizes has the bytes that each image of the disk has durably had, by a path like Path. The map is never modified.
+	Sizes map[string]int64 `json:"sizes,omitempty"`
 }
 
 func (d ownDisk) absPath(state string) string {
@@ -69,7 +71,15 @@ func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
 // missingDisks is the error of a start that did not find disks which were created earlier.
 type missingDisks struct {
 	uids, paths []string
-	shares      bool // the paths are directories, which have no record in the cluster
+	shares      bool     // the paths are directories, which have no record in the cluster
+	shrunk      []string // a message for each disk that is too small, and so not in paths
+}
+
+// addShrunk adds a disk of a VM that is smaller than it was.
+func (m *missingDisks) addShrunk(vm string, d *logv1.DiskOrder, cause error) {
+	m.uids = append(m.uids, d.Uid)
+	m.shrunk = append(m.shrunk, fmt.Sprintf("disk %[1]s: %[2]v; 'blixard vm start %[3]s --new-disks %[1]s' gives the disk up, and keeps the file",
+		d.Name, cause, vm))
 }
 
 func (m *missingDisks) Error() string {
@@ -77,7 +87,12 @@ func (m *missingDisks) Error() string {
 		return fmt.Sprintf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one",
 			strings.Join(m.paths, " and "))
 	}
-	return fmt.Sprintf("this host had %s, and the file is missing; the VM does not start without it", strings.Join(m.paths, " and "))
+
+	var causes []string
+	if len(m.paths) > 0 {
+		causes = append(causes, fmt.Sprintf("this host had %s, and the file is missing; the VM does not start without it", strings.Join(m.paths, " and ")))
+	}
+	return strings.Join(append(causes, m.shrunk...), "; ")
 }
 
 // claimDisks checks an assignment's disks before a start, and lists them in r. A file with the same
@@ -129,7 +144,18 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 			}
 			continue
 		}
-		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Created: had}
+
+		claimed := ownDisk{UID: d.Uid, Path: path, Created: had}
+		if had && own.UID == d.Uid {
+			claimed.Sizes = own.Sizes
+		}
+		// A disk that becomes a volume is grown before the snapshot replaces it.
+		isReplaced := restored && slices.Contains(a.Assignment.Disks, d)
+		if err := claimed.checkSizes(v.paths.State); err != nil && !isReplaced {
+			missing.addShrunk(a.Assignment.Name, d, err)
+			continue
+		}
+		r.Own[d.Name] = claimed
 	}
 	if len(missing.uids) > 0 {
 		return missing
@@ -181,7 +207,7 @@ func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
 	return v.replaceRecord(r)
 }
 
-// claimCopies removes read-only disks that are not copies of the spec's artifacts, and records the
+// claimCopies removes read-only disks that are not complete copies of the spec's artifacts, and records the
 // digests in r. A file that may hold user data is left behind instead.
 func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	r.Copies = map[string]string{}
@@ -194,9 +220,10 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 			had = v.rec.Copies[d.Name]
 		}
 		r.Copies[d.Name] = digest
+		isComplete := storage.CheckSize(file, max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))) == nil
 		var err error
 		switch {
-		case !hostfs.Exists(file) || had == digest:
+		case !hostfs.Exists(file), had == digest && isComplete:
 		case had != "":
 			err = os.Remove(file)
 		default:
@@ -223,13 +250,13 @@ func (r *record) markCreatedDisks(state string) {
 	}
 }
 
-// presentDisks returns the uids of the VM's disks that exist and are taken over.
+// presentDisks returns the uids of the VM's disks that exist, have not shrunk, and are taken over.
 func (v *vm) presentDisks() (uids []string) {
 	if v.rec.Incoming {
 		return nil
 	}
 	for _, d := range v.rec.Own {
-		if hostfs.Exists(d.absPath(v.paths.State)) {
+		if hostfs.Exists(d.absPath(v.paths.State)) && d.checkSizes(v.paths.State) == nil {
 			uids = append(uids, d.UID)
 		}
 	}
@@ -310,6 +337,8 @@ func (v *vm) moveToLeftovers(file, name, uid, why string) error {
 	d := storage.Leftover{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
 	if v.rec != nil {
 		d.VM = v.rec.Name
+		own := v.rec.Own[name]
+		d.FileBytes = own.Sizes[own.Path]
 	}
 	if !holdsData(file) {
 		return os.RemoveAll(file)

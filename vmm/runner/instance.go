@@ -170,6 +170,9 @@ func (v *vm) onGuestState(s driver.State) {
 		v.onGuestState(s)
 	case !v.ready || v.paused != (s != driver.Running) || v.diskFull != (s == driver.OutOfSpace):
 		v.diskFull = s == driver.OutOfSpace
+		if !v.ready {
+			v.recordNixSizes()
+		}
 		v.reportBootTime()
 		wasPaused := v.paused
 		if v.ready, v.paused = true, s != driver.Running; !v.paused {
@@ -209,6 +212,7 @@ func (v *vm) checkExit() {
 	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
 	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false
+	v.h.warnIfError("failed to sync the disks of a VM", v.rec.measureDisks(v.paths.State))
 	v.saveRecord()
 	v.releaseResources()
 	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)

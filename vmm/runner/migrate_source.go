@@ -67,6 +67,9 @@ func (v *vm) startSend(a vmm.Action) error {
 	if v.rec.HandedOver != 0 || v.sending != nil && v.sending.migration == order.GetId() {
 		return nil
 	}
+	if err := v.checkOpenSizes(); err != nil {
+		return fmt.Errorf("the VM can't be sent: %w", err)
+	}
 	m, ok := v.session.(migrate.Migrator)
 	switch {
 	case order.GetId() == 0 || order.GetPeerAddress() == "":
@@ -146,6 +149,10 @@ func (v *vm) recordOffer(ctx context.Context, l *outgoingMigration) error {
 	if !v.q.push(func() {
 		if v.sending != l || l.ctx.Err() != nil {
 			recorded <- vmm.ErrSuperseded
+			return
+		}
+		if err := v.checkOpenSizes(); err != nil { // a file may have shrunk during the copy
+			recorded <- err
 			return
 		}
 		v.rec.Offered = l.migration

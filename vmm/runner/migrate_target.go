@@ -37,6 +37,9 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 		return c, err
 	}
 	v.rec.markCreatedDisks(v.paths.State)
+	if err := v.rec.measureDisks(v.paths.State); err != nil {
+		return c, err
+	}
 	v.rec.Shape, v.rec.WritableDrives, v.rec.BootMiB = c.Shape, c.WritableDrives, c.BalloonMiB
 	if a.Verb != vmm.Receive && !a.Restore.GetMemory() {
 		v.rec.MemoryMiB = c.BalloonMiB

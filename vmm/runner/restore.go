@@ -152,6 +152,10 @@ func (v *vm) commitRestore() error {
 	}
 	r := *v.rec
 	r.Restored, r.Restoring = r.Restoring, 0
+	r.forgetSizes(r.Disks...) // a disk may have grown since the snapshot
+	if err := r.measureDisks(v.paths.State); err != nil {
+		return err
+	}
 	if err := r.writeFile(v.paths.State); err != nil {
 		return err
 	}

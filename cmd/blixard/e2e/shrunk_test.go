@@ -1,0 +1,119 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// shortFileSize is the size of a file that a test has truncated.
+const shortFileSize = 1 << 20
+
+// shortenFile replaces the one file that matches a pattern with its beginning. putBack undoes that.
+func shortenFile(t *testing.T, pattern ...string) (path string, putBack func()) {
+	t.Helper()
+	matches := orPanic(filepath.Glob(filepath.Join(pattern...)))
+	if len(matches) != 1 {
+		t.Fatalf("%q matches %q", pattern, matches)
+	}
+	path = matches[0]
+	saved := filepath.Join(t.TempDir(), "saved")
+	if err := os.Rename(path, saved); err != nil {
+		t.Fatal(err)
+	}
+
+	whole := orPanic(os.Open(saved))
+	defer whole.Close()
+	head := make([]byte, shortFileSize)
+	orPanic(whole.ReadAt(head, 0))
+	putFile(t, path, string(head))
+
+	return path, func() {
+		t.Helper()
+		wantShortFile(t, path)
+		if err := os.Rename(saved, path); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func wantShortFile(t *testing.T, path string) {
+	t.Helper()
+	if size := orPanic(os.Stat(path)).Size(); size != shortFileSize {
+		t.Fatalf("%s was changed to %d bytes", path, size)
+	}
+}
+
+// wantFailure runs a command that must fail, and must print the cause.
+func wantFailure(c *Cluster, cause string, args ...string) {
+	c.t.Helper()
+	r := c.Run(args...)
+	if r.code == 0 || !strings.Contains(r.String(), cause) {
+		c.t.Fatalf("%v should fail with %q: %s", args, cause, r)
+	}
+	c.t.Logf("%v: %s", args, r)
+}
+
+// A file that is smaller than it was is never filled with zeros, used or copied. All recovers when the file is back.
+func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	const cause = "smaller than it was"
+	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
+	c := upForImages(t, 1)
+	host := filepath.Join(c.Node(1).DataDir, "host")
+	backup := filepath.Join(t.TempDir(), "backup")
+
+	// A volume.
+	c.Must("run", "-d", "--name", "db", "-v", "data:/data", image)
+	c.Must("exec", "db", "sh", "-c", "echo volume >/data/file; echo layer >/srv/file; sync")
+	c.Must("stop", "db")
+	_, putBack := shortenFile(t, host, "volumes", "*", "disk")
+	wantFailure(c, cause, "vm", "backup", "db", backup)
+	wantFailure(c, cause, "start", "db")
+	c.AwaitOutput("lost", "volume", "list")
+	c.AwaitOutput(cause, "events")
+	putBack()
+	c.AwaitOutput("ready", "volume", "list")
+	c.Must("start", "db")
+	c.expectOutput(`^volume\n$`, "exec", "db", "cat", "/data/file")
+
+	// A writable layer.
+	c.Must("stop", "db")
+	c.Must("vm", "update", "db", "--detach", "data")
+	_, putBack = shortenFile(t, host, "vms", "*", "disks", "layer.raw")
+	wantFailure(c, cause, "vm", "backup", "db", backup)
+	wantFailure(c, cause, "start", "db")
+	c.AwaitOutput("DiskMissing", "events")
+	putBack()
+	c.AwaitOutput("DiskFound", "events")
+	c.Must("start", "db")
+	c.expectOutput(`^layer\n$`, "exec", "db", "cat", "/srv/file")
+
+	// A snapshot.
+	c.Must("snapshot", "create", "db", "saved")
+	shortenFile(t, host, "snapshots", "*", "disks", "layer.raw")
+	wantFailure(c, "the snapshot is damaged", "vm", "backup", "db", backup, "--snapshot", "saved")
+	wantFailure(c, "the snapshot is damaged", "vm", "clone", "saved", "clone")
+	c.Must("rm", "-f", "clone")
+
+	// The user gives the layer up, and its rest is kept.
+	c.Must("stop", "db")
+	shortenFile(t, host, "vms", "*", "disks", "layer.raw")
+	wantFailure(c, "--new-disks layer", "start", "db")
+	c.Await("db", time.Minute, "lacks its layer", func(vm *logv1.VM, _ string) bool { return vm.Disks[0].Missing != "" })
+	c.Must("--yes", "vm", "start", "db", "--new-disks", "layer")
+	c.expectOutput(`^$`, "exec", "db", "ls", "/srv")
+	left := orPanic(filepath.Glob(filepath.Join(host, "left", "*", "data")))
+	if len(left) != 1 {
+		t.Fatalf("left behind: %q", left)
+	}
+	wantShortFile(t, left[0])
+}

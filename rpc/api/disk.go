@@ -48,7 +48,7 @@ func (s diskService) ReadDisk(ctx context.Context, req *blixardv1.ReadDiskReques
 	err = s.hosts.ReadDisk(ctx, host, disk, func(data *logv1.VolumeData) error {
 		return stream.Send(&blixardv1.ReadDiskResponse{Data: resource.DiskData(data)})
 	})
-	return readError(err, "stop or pause the VM that uses the disk, and repeat the command; 'blixard node get "+host.Name+"' shows its host")
+	return readError(err, "correct the cause, and repeat the command; 'blixard node get "+host.Name+"' shows its host")
 }
 
 // readError adds advice to the error of a host. An error of the client's own stream is not changed.

@@ -102,7 +102,7 @@ func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
 		return errOtherCopy
 	}
 	// A label would record the size of a shrunk file as the right one.
-	if err := v.CheckSize(o.Uid); err != nil {
+	if err := v.checkRecordedSize(o.Uid); err != nil {
 		return err
 	}
 	if err := errors.Join(v.finishConversion(r), blockserver.CreateLabel(v.dirOf(o.Uid), firstLabel(o))); err != nil {
@@ -172,7 +172,7 @@ func (v *Volumes) syncServers() {
 			continue
 		}
 		isUsable := err == nil && v.isRaw(r) && v.busy[uid] == "" && blockserver.HasLabel(v.dirOf(uid))
-		if isUsable && v.CheckSize(uid) == nil { // the first session would copy a shrunk file
+		if isUsable && v.checkRecordedSize(uid) == nil { // the first session would copy a shrunk file
 			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: o, IsIdle: !v.needsServer(o)})
 		}
 	}

@@ -58,8 +58,18 @@ func SizeToRecord(path string, recorded int64) (int64, error) {
 	return info.Size(), nil
 }
 
-// CheckSize returns ErrShrunk if the file of a volume is smaller than volume.json records. Any goroutine may call it.
+// CheckSize returns ErrShrunk if the file of a volume is smaller than it was, with or without copies. Any goroutine
+// may call it.
 func (v *Volumes) CheckSize(uid string) error {
+	if err := v.checkRecordedSize(uid); err != nil {
+		return err
+	}
+	report, _ := blockserver.ReadLabel(v.dirOf(uid)) // without a readable label, volume.json counts
+	return CheckSize(v.DiskPath(uid), int64(report.GetLabel().GetSizeBytes()))
+}
+
+// checkRecordedSize returns ErrShrunk if the file of a volume is smaller than volume.json records.
+func (v *Volumes) checkRecordedSize(uid string) error {
 	r, err := v.readRecord(uid)
 	if err != nil {
 		return nil // an unreadable record fails when the volume is opened
@@ -105,7 +115,7 @@ func (v *Volumes) recordSize(o *logv1.VolumeOrder) error {
 // must delete such a volume to get a new one, and may still need its rest.
 func (v *Volumes) keepIfShrunk(uid string) error {
 	path := v.DiskPath(uid)
-	if v.CheckSize(uid) == nil || hostfs.Usage(path) == 0 {
+	if v.checkRecordedSize(uid) == nil || hostfs.Usage(path) == 0 {
 		return nil
 	}
 	r, err := v.readRecord(uid)
@@ -122,9 +132,8 @@ func (l *Leftovers) checkSize(d *logv1.LeftDisk, dir string) error {
 	}
 
 	if l.volumes.isSizeInLabel(d.Id) {
-		report, _ := blockserver.ReadLabel(dir) // isSizeInLabel has read it
-		return CheckSize(d.Path, int64(report.GetLabel().GetSizeBytes()))
+		return l.volumes.CheckSize(d.Id)
 	}
 	r, _ := l.volumes.readRecord(d.Id) // without a record, no earlier size is known
-	return CheckSize(d.Path, r.Bytes)
+	return CheckSize(d.Path, r.Bytes) // without the advice for a volume of the cluster
 }

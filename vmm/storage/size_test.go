@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -142,6 +143,20 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	s.wantShrunk(o, 1<<20)
 	if blockserver.HasLabel(s.dirOf(o.Uid)) {
 		t.Error("the volume has got a label")
+	}
+}
+
+func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
+	label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Index: 1}, SizeBytes: 8 << 20}
+	if err := blockserver.CreateLabel(s.dirOf("1-1"), label); err != nil {
+		t.Fatal(err)
+	}
+
+	resize(t, s.DiskPath("1-1"), 1<<20)
+	if err := s.CheckSize("1-1"); !errors.Is(err, ErrShrunk) {
+		t.Errorf("the check before a backup: %v", err)
 	}
 }
 

@@ -419,7 +419,7 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 	out.SizeMib = uint64(size) >> 20
 
 	// A shrunk qcow2 file may also lack its header.
-	if shrunk := v.CheckSize(uid); shrunk != nil {
+	if shrunk := v.checkRecordedSize(uid); shrunk != nil {
 		out.Fault = logv1.FileFault_FILE_FAULT_SHRUNK
 		return out, shrunk
 	}

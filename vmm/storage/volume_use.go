@@ -86,7 +86,7 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 			if err := v.ensure(o); err != nil {
 				return nil, err
 			}
-		} else if err := v.CheckSize(o.Uid); err != nil {
+		} else if err := v.checkRecordedSize(o.Uid); err != nil {
 			return nil, fmt.Errorf("volume %s: %w", o.Name, err)
 		}
 		v.markOpen(vm, OpenVolume{Volume: o.Uid, Writes: !m.ReadOnly})

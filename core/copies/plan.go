@@ -80,7 +80,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	needsStep := func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
-		return !staysInSet(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId)
+		return !staysInSet(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId) || s.isVerificationDue(m)
 	}
 
 	r := v.Replication
@@ -155,6 +155,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 		e.continueRepair(g)
 		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
 		e.queueCatchUps()
+		e.startDueVerifications()
 	}
 	return edits
 }
@@ -400,6 +401,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
 			m.Retiring = !m.Retiring
 			e.Reorder()
+			e.verifyBeforeRetiring(m)
 		}
 	}
 }

@@ -25,12 +25,16 @@ func (e *Edit) decideLate(change *logv1.SetChange) {
 	}
 
 	m := e.mirrorWithID(change.Id).GetMirror()
+	hasStayedInSet := m.GetInSync() && change.Version >= m.JoinedRevision
+
 	var stillApplies bool
 	switch change.Kind {
 	case proposesOpen: // an Open from before the present session must not end that session
 		stillApplies = change.Version >= r.Epoch.GetIndex() && !bytes.Equal(change.SessionKey, r.SessionKey)
-	case proposesDrop: // the mirror may have been dropped and added again
-		stillApplies = m.GetInSync() && change.Version >= m.JoinedRevision
+	case proposesDrop:
+		stillApplies = hasStayedInSet
+	case proposesNewer:
+		stillApplies = hasStayedInSet && replica.CompareCheckpoints(change.Confirmed, r.Confirmed) > 0
 	case proposesVerified:
 		stillApplies = endsVerification(change, m)
 	}

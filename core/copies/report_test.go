@@ -165,6 +165,14 @@ func TestNewerMirror(t *testing.T) {
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
 			s.want("in sync", s.mirror(bee).InSync, true)
 		},
+		"it can't delay the start by changing its key": func(s *scene) {
+			s.volume.Replication.Epoch = epoch(70)
+			change := s.proposal(proposesNewer, bee)
+			change.Confirmed = checkpoint(50, 9)
+			s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Key: key('x')}})
+			s.propose(change)
+			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
+		},
 		"with a checkpoint of the present session, it is dropped": func(s *scene) {
 			proposeNewer(s, checkpoint(70, 9))
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))

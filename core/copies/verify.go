@@ -135,3 +135,39 @@ func (e *Edit) noteCompared(m *logv1.Mirror) {
 	m.VerifiedAt = max(e.site.Now, 1)
 	m.VerifyTime = e.site.WallTime
 }
+
+// isVerificationDue reports whether the periodic verification of a mirror, which may be nil, is due.
+func (s Site) isVerificationDue(m *logv1.Mirror) bool {
+	interval := uint64(s.Settings.GetVerifyIntervalMs()) * 1e6
+	return interval != 0 && staysInSet(m) && m.Verification == nil && s.Now >= m.VerifiedAt+interval
+}
+
+// startDueVerifications begins the periodic verifications on the hosts that have no other work for copies.
+func (e *Edit) startDueVerifications() {
+	v := e.Volume
+	for _, c := range v.Copies {
+		if !e.site.isVerificationDue(c.Mirror) || c.Mirror.AbsentSince != 0 {
+			continue
+		}
+		if e.site.whyNotComparable(v) != nil || v.Replication.RepairFrom != 0 {
+			return
+		}
+
+		isHostIdle := true
+		e.visitOtherBusyMirrors(c.NodeId, func(*logv1.Mirror) bool {
+			isHostIdle = false
+			return false
+		})
+		if isHostIdle {
+			e.startVerification(c.Mirror, nil, reportOnly)
+		}
+	}
+}
+
+// verifyBeforeRetiring compares a retiring mirror once more, because it may have the only good version of a region.
+// The writer is told to drop the mirror only afterwards.
+func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
+	if m.Retiring && m.InSync && m.Verification == nil {
+		e.startVerification(m, nil, reportOnly)
+	}
+}

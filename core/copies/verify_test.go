@@ -55,6 +55,56 @@ func TestRequestedVerification(t *testing.T) {
 	})
 }
 
+func TestPeriodicVerification(t *testing.T) {
+	const interval = 24 * 3600 * 1e9
+
+	runScenes(t, map[string]func(*scene){
+		"does not begin early": func(s *scene) {
+			s.site.Now += interval - 1
+			s.plan()
+			s.want("verification", s.peer(bee).Verification, nil)
+		},
+		"runs once in each interval, without an event": func(s *scene) {
+			s.site.Now += interval
+			s.want("at rest", s.site.IsAtRest(s.volume, func(func(*logv1.VM, bool) bool) {}), false)
+			s.plan()
+			s.want("is under way", s.peer(bee).Verification != nil, true)
+
+			s.finishVerification(bee)
+			s.want("verification", s.peer(bee).Verification, nil)
+			s.wantEvents()
+		},
+		"waits for the other work of its host": func(s *scene) {
+			s.addOther(&logv1.Mirror{Condition: catchingUp})
+			s.site.Now += interval
+			s.plan()
+			s.want("on the busy host", s.peer(bee).Verification, nil)
+			s.want("is under way on the idle host", s.peer(cat).Verification != nil, true)
+		},
+	})
+}
+
+func TestMirrorIsVerifiedBeforeItIsRetired(t *testing.T) {
+	runScenes(t, map[string]func(*scene){
+		"and is removed if it is equal": func(s *scene) {
+			s.enter(func(e *Edit) { e.SetWanted(2) })
+			s.want("retiring before the result", s.peer(cat).Retiring, false)
+
+			s.finishVerification(cat)
+			s.want("retiring", s.peer(cat).Retiring, true)
+			s.propose(s.proposal(proposesDrop, cat))
+			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+		},
+		"except for a snapshot's restore": func(s *scene) {
+			s.verify()
+			s.group.IsRestoring = true
+			s.plan()
+			s.want("retiring", s.peer(cat).Retiring, true)
+			s.want("verification", s.peer(cat).Verification, nil)
+		},
+	})
+}
+
 func TestDifferencesAreKept(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"by a promotion, relative to the new writer": func(s *scene) {
@@ -69,8 +119,8 @@ func TestDifferencesAreKept(t *testing.T) {
 			s.want("verified at", s.mirror(ant).VerifiedAt, 7)
 		},
 		"in a left-behind disk, when their mirror is retired": func(s *scene) {
-			s.mirror(cat).Differences = []*logv1.Extent{block(1)}
 			s.enter(func(e *Edit) { e.SetWanted(2) })
+			s.finishVerification(cat, block(1))
 			s.propose(s.proposal(proposesDrop, cat))
 			s.want("record", On(s.volume, cat), nil)
 		},

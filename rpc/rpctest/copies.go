@@ -11,6 +11,7 @@ import (
 
 // ReportVolumes reports that a host has carried out its orders, except for the volumes that only a start creates.
 // The host's sessions open, drop retiring copies, and bring the others to percent. At 100, they are added to the set.
+// A verification also ends at 100. It finds the extents in World.Rot, unless it repairs them.
 func (w *World) ReportVolumes(id uint64, percent uint32) {
 	w.Lock()
 	defer w.Unlock()
@@ -23,7 +24,7 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: fmt.Appendf(nil, "%32d", id)}
 		}
 		if o.Replication.GetWriter() {
-			reportSession(r.Replication, o.Replication, percent)
+			w.reportSession(r.Replication, o.Replication, percent)
 		}
 		owner := w.State.VMByUID(w.State.VolumeByUID(o.Uid).Owner)
 		awaitsStart := owner != nil && o.Replication.GetWriter() && !o.Made && owner.Status.GetSpecGeneration() != owner.SpecGeneration
@@ -37,7 +38,7 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 	}
 }
 
-func reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOrder, percent uint32) {
+func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOrder, percent uint32) {
 	change := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: r.Key}
 	if !slices.Equal(o.SessionKey, r.Key) {
 		r.Change = change
@@ -45,6 +46,19 @@ func reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOrder, percen
 	}
 	for _, p := range o.Peers {
 		switch {
+		case p.Verification != nil && w.IsDropping.Load():
+			r.Change = &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: r.Key, Id: p.Id}
+		case p.Verification != nil && percent == 100:
+			r.Change = &logv1.SetChange{
+				Kind: logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED, Version: o.Version, SessionKey: r.Key, Id: p.Id, Verification: p.Verification.Id,
+			}
+			if p.Verification.Resolution != logv1.Resolution_RESOLUTION_UNSPECIFIED {
+				w.Rot = nil
+			}
+			r.Change.Differences = w.Rot
+			return
+		case p.Verification != nil:
+			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
 		case p.InSync && p.Retiring:
 			r.Change, change.Kind, change.Id = change, logv1.SetChangeKind_SET_CHANGE_KIND_DROP, p.Id
 		case p.InSync || p.Retiring:

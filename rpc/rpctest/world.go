@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,6 +22,11 @@ import (
 // World is a cluster without Raft: one state that its nodes share. Hold its lock to use the fields
 // while nodes run.
 type World struct {
+	// Rot has the extents in which each mirror differs from its writer. The lock guards it.
+	Rot []*logv1.Extent
+	// IsDropping makes the sessions drop each mirror that they are verifying.
+	IsDropping atomic.Bool
+
 	sync.Mutex
 	State *cluster.State
 	// Commands lists the applied commands.

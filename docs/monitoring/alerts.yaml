@@ -136,6 +136,13 @@ groups:
         annotations:
           summary: "{{ $value }} copies of disks can't be written"
           description: "The disk of a host is full or broken. 'blixard volume list' and 'blixard disk list' show the host."
+      - alert: BlixardCopiesDiffer
+        expr: max by (volume, node) (blixard_volume_differing_bytes) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The copy of {{ $labels.volume }} on {{ $labels.node }} differs from the writer"
+          description: "One of the two hosts has damaged data. Check their disks, and then keep one version with 'blixard volume repair {{ $labels.volume }} --from HOST'."
       - alert: BlixardCriticalNodes
         # A cluster with one host can't survive its loss.
         expr: max by (effect) (blixard_critical_nodes) > 0 and on () max(sum by (instance) (blixard_nodes)) > 1

@@ -85,6 +85,9 @@ func TestAlertsFire(t *testing.T) {
 			w.setOnAllNodes(`blixard_critical_nodes{effect="NoQuorum"}`, "1x120")
 		}, nil},
 		{"a copy fails", func(w scraped) { w.setOnAllNodes(`blixard_volume_copies{state="failed"}`, "1x120") }, []string{"BlixardCopiesFail"}},
+		{"a copy differs", func(w scraped) {
+			w.setOnAllNodes(`blixard_volume_differing_bytes{node="n2",volume="data"}`, "4096x120")
+		}, []string{"BlixardCopiesDiffer"}},
 	} {
 		w := scraped{}
 		for series, values := range map[string]string{

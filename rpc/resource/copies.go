@@ -25,6 +25,7 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 		return nil
 	}
 	out := &blixardv1.Replication{WantedCopies: uint32(copies.Wanted(v)), Searching: r.Searching, RecoverFrom: view.Node(r.RecoverFrom).GetName()}
+	out.RepairFrom = view.Node(r.RepairFrom).GetName()
 	if v.Node == "" {
 		return out
 	}
@@ -60,7 +61,7 @@ func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 }
 
 func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCopy {
-	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, Current: v.Status.GetMade()}
+	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, Current: v.Status.GetMade(), Obstacle: faultObstacle(v.Status.GetFault())}
 	switch phase := v.Status.GetPhase(); {
 	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		out.State, out.Message, out.Current = copyFailed, text.Sentence(v.Status.Message), false
@@ -81,6 +82,14 @@ func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCo
 
 func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy) *blixardv1.VolumeCopy {
 	out := &blixardv1.VolumeCopy{Node: host.GetName(), State: copyCatchingUp, Current: m.InSync, Percent: m.Percent, Partial: m.Partial && !m.InSync}
+	out.Obstacle = mirrorObstacle(m)
+	out.VerifyTime = m.VerifyTime
+	out.Differences = Each(m.Differences, volumeRegion)
+	if m.Verification != nil {
+		out.Verifying = true
+		out.VerifyPercent = m.Percent
+	}
+
 	switch {
 	case isAbsent(host):
 		out.State = copyAbsent
@@ -99,6 +108,42 @@ func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy)
 		out.Percent = 100
 	}
 	return out
+}
+
+func volumeRegion(e *logv1.Extent) *blixardv1.VolumeRegion {
+	return &blixardv1.VolumeRegion{OffsetBytes: e.Offset, SizeBytes: e.Length}
+}
+
+func mirrorObstacle(m *logv1.Mirror) blixardv1.CopyObstacle {
+	switch {
+	case m.Queued:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_QUEUED
+	case m.Condition == logv1.CopyCondition_COPY_CONDITION_UNREACHABLE:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_UNREACHABLE
+	case m.Condition == logv1.CopyCondition_COPY_CONDITION_TOO_SLOW:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_TOO_SLOW
+	case m.Condition == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_WRITER_UNREADABLE
+	}
+	return faultObstacle(m.Fault)
+}
+
+func faultObstacle(fault logv1.FileFault) blixardv1.CopyObstacle {
+	switch fault {
+	case logv1.FileFault_FILE_FAULT_SHRUNK:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_SHRUNK
+	case logv1.FileFault_FILE_FAULT_OUTDATED:
+		return blixardv1.CopyObstacle_COPY_OBSTACLE_ROLLED_BACK
+	}
+	return blixardv1.CopyObstacle_COPY_OBSTACLE_UNSPECIFIED
+}
+
+// DifferingBytes returns the size of the regions in which a copy differs from the writer's.
+func DifferingBytes(c *blixardv1.VolumeCopy) (bytes uint64) {
+	for _, region := range c.GetDifferences() {
+		bytes += region.SizeBytes
+	}
+	return bytes
 }
 
 func isAbsent(host *logv1.Node) bool {
@@ -161,7 +206,8 @@ func hasPendingCopy(r *blixardv1.Replication) bool {
 }
 
 func isPendingCopy(c *blixardv1.VolumeCopy) bool {
-	return !c.Writer && (c.State == copyCreating || c.State == copyCatchingUp)
+	needsUser := c.Obstacle == blixardv1.CopyObstacle_COPY_OBSTACLE_WRITER_UNREADABLE
+	return !c.Writer && !needsUser && (c.State == copyCreating || c.State == copyCatchingUp)
 }
 
 // DrainCopies converts the copies of replicated volumes on a drained node.

@@ -208,9 +208,66 @@ func TestRecoverVolumeNeedsConsentAndWaitsForTheLease(t *testing.T) {
 	c.match(c.run(0, fence, "volume recover data --from n2 --yes"), `^data +16Mi +n2 \(writer\)`)
 }
 
+// newRottenCluster returns a cluster whose VM db has the volume data, with a mirror on n2 that differs.
+func newRottenCluster(t *testing.T) *copyCluster {
+	c := newCopyCluster(t, 3)
+	c.want("volume create data --size 16 --host n1")
+	c.want(c.createVM("--volume data --copies 2"))
+
+	c.Lock()
+	defer c.Unlock()
+	c.Rot = []*logv1.Extent{{Offset: 1 << 20, Length: 1 << 20}}
+	return c
+}
+
+func TestVerifyVolume(t *testing.T) {
+	t.Run("shows its progress, and equal copies", func(t *testing.T) {
+		c := newCopyCluster(t, 3)
+		c.want("volume create data --size 16 --host n1 --copies 2")
+		c.wantProgress("volume verify data", "n2 (verifying 42%)", "The copy of data on n2 is equal to the writer on n1")
+	})
+	t.Run("fails on a difference, which others show too", func(t *testing.T) {
+		c := newRottenCluster(t)
+		const advice = "blixard volume repair data --from HOST"
+		c.match(c.run(failure.ExitError, &trigger{}, "volume verify data"), "n2 differs from the writer on n1 within 1Mi", advice)
+		c.want("volume list", `n2 \(differs\)`, advice)
+		c.want("vm explain db", advice)
+	})
+	t.Run("fails if a copy leaves the set", func(t *testing.T) {
+		c := newRottenCluster(t)
+		c.percent.Store(42)
+		drop := &trigger{text: "verifying 42%", do: func() { c.IsDropping.Store(true) }}
+		c.match(c.run(failure.ExitConflict, drop, "volume verify data"), "the copy on n2 was not compared")
+	})
+	t.Run("needs copies", func(t *testing.T) {
+		c := newCopyCluster(t, 3)
+		c.want("volume create data --size 16 --host n1")
+		c.match(c.run(failure.ExitConflict, &trigger{}, "volume verify data"), "no second current copy")
+	})
+}
+
+func TestRepairVolumeNeedsConsentAndNamesTheSavedVersion(t *testing.T) {
+	for _, hosts := range []struct{ from, loser, consequence string }{
+		{"n1", "n2", "!restarts"},
+		{"n2", "n1", "db restarts"},
+	} {
+		t.Run("from "+hosts.from, func(t *testing.T) {
+			c := newRottenCluster(t)
+			repair := "volume repair data --from " + hosts.from
+			c.match(c.run(failure.ExitConflict, &trigger{}, repair), "is known to differ")
+			c.run(failure.ExitError, &trigger{}, "volume verify data")
+
+			c.match(c.run(failure.ExitUsage, &trigger{}, repair), "--yes", hosts.consequence)
+			c.want(repair+" --yes", "!differs", "saved on "+hosts.loser+":")
+			c.want("volume verify data", "is equal")
+		})
+	}
+}
+
 func TestSettingsOfCopies(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.want("cluster settings", "^default-copies +1 ", "^copy-absence +10m0s ", "^catch-up-rate +100Mi ")
 	c.want("cluster settings set --default-copies 2 --copy-absence 1m --catch-up-rate 20MiB", "^default-copies +2 ", "^copy-absence +1m0s ", "^catch-up-rate +20Mi ")
+	c.want("cluster settings set --verify-interval 24h", "^verify-interval +24h")
 	c.want(c.createVM(""), "starts on n2 with all its data$")
 }

@@ -57,6 +57,7 @@ var printed = map[string]proto.Message{
 	"images": &blixardv1.ListImagesResponse{}, "pull": &blixardv1.Image{}, "tag": &blixardv1.Image{}, "rmi": &blixardv1.Image{}, "volume prune": &blixardv1.Volume{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
 	"volume list": &blixardv1.ListVolumesResponse{}, "volume update": &blixardv1.Volume{}, "volume recover": &blixardv1.Volume{},
+	"volume verify": &blixardv1.Volume{}, "volume repair": &blixardv1.Volume{},
 }
 
 type object = map[string]any

@@ -19,6 +19,7 @@ var (
 	descWithData = newDesc("vms_with_data", "Started VMs with data, by whether they would start elsewhere with it if their host were lost now.", "survives")
 	descAtRisk   = newDesc("vm_at_risk", "1 for a started VM with copies that would not survive the loss of its host now.", "vm", "reason")
 	descMissing  = newDesc("volume_missing_copies", "Current copies that a volume lacks. Volumes that have all are not listed.", "volume")
+	descDiffers  = newDesc("volume_differing_bytes", "Size of the regions in which a copy differs from the writer. Equal copies are not listed.", "volume", "node")
 	descCopies   = newDesc("volume_copies", "Copies of replicated volumes and disks, by state.", "state")
 )
 
@@ -51,6 +52,9 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 		for _, c := range r.GetCopies() {
 			if states[c.State]++; c.Current && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
 				missing--
+			}
+			if bytes := resource.DifferingBytes(c); bytes > 0 {
+				gauge(descDiffers, float64(bytes), v.Name, c.Node)
 			}
 		}
 		if missing > 0 && !v.Deleting && (v.Status.GetMade() || r.RestartVm != "") { // otherwise it has no data yet

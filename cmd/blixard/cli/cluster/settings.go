@@ -34,9 +34,10 @@ type SettingsFlags struct {
 
 	ServerAbsence *time.Duration `placeholder:"10m" help:"How long a voter may be absent before a standby server takes its vote (default 10m)."`
 
-	DefaultCopies *uint32        `placeholder:"1" help:"Number of copies of the disks of new VMs that can have copies, 1 to 3 (default 1)."`
-	CopyAbsence   *time.Duration `placeholder:"10m" help:"How long a copy of a disk may be absent before it is replaced (default 10m)."`
-	CatchUpRate   *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
+	DefaultCopies  *uint32        `placeholder:"1" help:"Number of copies of the disks of new VMs that can have copies, 1 to 3 (default 1)."`
+	CopyAbsence    *time.Duration `placeholder:"10m" help:"How long a copy of a disk may be absent before it is replaced (default 10m)."`
+	VerifyInterval *time.Duration `placeholder:"168h" help:"How often the copies of a disk are compared (default 168h)."`
+	CatchUpRate    *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
 }
 
 // toSettings returns the settings in the flags, which will override those in current. If the lease is
@@ -58,7 +59,7 @@ func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) 
 	}{
 		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
 		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "10s to 168h"},
-		{"--server-absence", f.ServerAbsence, &s.ServerAbsence, "10s to 168h"},
+		{"--server-absence", f.ServerAbsence, &s.ServerAbsence, "10s to 168h"}, {"--verify-interval", f.VerifyInterval, &s.VerifyInterval, "10s to 1080h"},
 	} {
 		switch {
 		case given.value == nil:
@@ -157,6 +158,7 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("server-absence", text(m.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")
 	row("default-copies", fmt.Sprint(m.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
 	row("copy-absence", text(m.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
+	row("verify-interval", text(m.GetVerifyInterval()), "how often the copies of a disk are compared")
 	row("catch-up-rate", output.Size(m.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 	row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
 	row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")

@@ -30,6 +30,8 @@ type VolumeCmd struct {
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
+	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
+	Repair  volumeRepairCmd  `cmd:"" help:"Keep the version of one host where the copies of a volume differ."`
 	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses, and their content."`
 	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
 	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`
@@ -251,6 +253,9 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 		}
 	}
 	tab := volumeTable(stopped, all.GetVolumes()...)
+	for _, v := range all.GetVolumes() {
+		tab.Notes = append(tab.Notes, vmview.FaultNotes(v.GetName(), v.GetStatus().GetReplication())...)
+	}
 	for _, v := range all.GetUnknownVolumes() {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s/%s NAME' adds it to the cluster",
 			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetNode(), v.GetId()))
@@ -316,7 +321,7 @@ func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(
 		switch r := v.GetStatus().GetReplication(); {
 		case r.GetRecoverFrom() != "":
 			return vmview.RecoveryText(r), ended, err
-		case resource.IsCopying(r):
+		case resource.IsCopying(r), isVerifying(r), r.GetRepairFrom() != "":
 			return vmview.CopiesText("", r), ended, err
 		}
 		return strings.TrimSuffix(volumePhase(v)+": "+v.GetStatus().GetMessage(), ": "), ended, err

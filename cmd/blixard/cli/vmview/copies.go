@@ -22,13 +22,23 @@ func copyText(c *blixardv1.VolumeCopy) string {
 	if c.Writer {
 		marks = append(marks, "writer")
 	}
-	switch c.State {
-	case blixardv1.CopyState_COPY_STATE_READY:
-	case blixardv1.CopyState_COPY_STATE_CATCHING_UP:
+	isCatchingUp := c.State == blixardv1.CopyState_COPY_STATE_CATCHING_UP
+	switch {
+	case c.State == blixardv1.CopyState_COPY_STATE_READY:
+	case c.State != blixardv1.CopyState_COPY_STATE_ABSENT && c.Obstacle != blixardv1.CopyObstacle_COPY_OBSTACLE_UNSPECIFIED:
+		marks = append(marks, output.KebabCase(c.Obstacle.String(), "COPY_OBSTACLE_"))
+	case isCatchingUp:
 		marks = append(marks, fmt.Sprintf("%d%%", c.Percent))
 	default:
 		marks = append(marks, output.KebabCase(c.State.String(), "COPY_STATE_"))
 	}
+	if len(c.Differences) > 0 {
+		marks = append(marks, "differs")
+	}
+	if c.Verifying {
+		marks = append(marks, fmt.Sprintf("verifying %d%%", c.VerifyPercent))
+	}
+
 	if len(marks) == 0 {
 		return c.Node
 	}
@@ -47,6 +57,8 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 			notes = append(notes, fmt.Sprintf("The copy of %s on %s has failed: %s", volume, c.Node, output.FirstLine(c.Message)))
 		}
 	}
+	notes = append(notes, FaultNotes(volume, r)...)
+
 	outdated := slices.IndexFunc(all, func(c *blixardv1.VolumeCopy) bool {
 		return c.State == blixardv1.CopyState_COPY_STATE_OUTDATED && !c.Partial
 	})
@@ -66,6 +78,57 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 			volume, r.WantedCopies, len(all)))
 	}
 	return notes
+}
+
+// FaultNotes returns a line for each copy of a volume that differs, makes no progress or has gone back in time.
+func FaultNotes(volume string, r *blixardv1.Replication) (notes []string) {
+	for _, c := range r.GetCopies() {
+		subject := fmt.Sprintf("The copy of %s on %s ", volume, c.Node)
+		if obstacle := obstacleText(volume, r, c); obstacle != "" {
+			notes = append(notes, subject+obstacle)
+		}
+		if len(c.Differences) > 0 && r.RepairFrom == "" {
+			notes = append(notes, subject+DifferenceText(r, c)+". 'blixard volume repair "+volume+" --from HOST' keeps the version of one host")
+		}
+	}
+
+	if r.GetRepairFrom() != "" {
+		notes = append(notes, volume+" is being repaired from "+r.RepairFrom)
+	}
+	return notes
+}
+
+// DifferenceText returns the predicate of a sentence about a copy with differences.
+func DifferenceText(r *blixardv1.Replication, c *blixardv1.VolumeCopy) string {
+	return fmt.Sprintf("differs from the writer on %s within %s", r.Copies[0].Node, output.Size(resource.DifferingBytes(c)))
+}
+
+// obstacleText returns the predicate of a sentence that names the obstacle of a copy and what happens next, or "".
+func obstacleText(volume string, r *blixardv1.Replication, c *blixardv1.VolumeCopy) string {
+	const replaced = ", and is replaced after the setting copy-absence if another host fits"
+	writer := r.Copies[0].Node
+	hasCurrentCopy := slices.ContainsFunc(r.Copies, (*blixardv1.VolumeCopy).GetCurrent)
+
+	switch c.Obstacle {
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_QUEUED:
+		return "catches up when that host has finished other copies"
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_UNREACHABLE:
+		return "does not answer the writer on " + writer + replaced
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_TOO_SLOW:
+		return "is too slow to catch up" + replaced
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_WRITER_UNREADABLE:
+		return fmt.Sprintf("can't catch up, because %s can't read some blocks. 'blixard volume repair %s --from %s' accepts its version of them, "+
+			"which may be outdated", writer, volume, c.Node)
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_ROLLED_BACK:
+		if hasCurrentCopy || r.RecoverFrom != "" {
+			return "has gone back in time, and is not used"
+		}
+		return fmt.Sprintf("has gone back in time, and no current copy is left. 'blixard volume recover %s --from %s' continues with it, "+
+			"and loses the newer writes", volume, c.Node)
+	case blixardv1.CopyObstacle_COPY_OBSTACLE_SHRUNK:
+		return "has become smaller, and is not used"
+	}
+	return ""
 }
 
 // RecoveryText returns what a recovery of a volume waits for.

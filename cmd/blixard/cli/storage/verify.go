@@ -1,0 +1,198 @@
+package storage
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// verifyTimeout is the default --timeout of a verification or a repair. One percent of a large volume can take many minutes.
+const verifyTimeout = 48 * time.Hour
+
+type volumeVerifyCmd struct {
+	Name string `arg:"" help:"Name of the volume, or VM.DISK.UID for a disk of a VM." predictor:"volume"`
+}
+
+func (c *volumeVerifyCmd) Run(s *session.Session) error {
+	return s.RunChange(func(id string) error {
+		begun, err := s.API.Volume.VerifyVolume(s.Context(), &blixardv1.VerifyVolumeRequest{RequestId: id, Name: c.Name})
+		if err != nil {
+			return err
+		}
+		if !s.Flags.Wait {
+			return showVolume(s, begun)
+		}
+
+		ended, err := awaitReplication(s, "verify", begun, isVerifying)
+		if err != nil {
+			return err
+		}
+		return c.showResult(s, begun.Status.Replication, ended)
+	})
+}
+
+// showResult prints a verified volume. It returns an error unless each copy that was to be compared is equal to the writer's.
+func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replication, v *blixardv1.Volume) error {
+	r := v.Status.Replication
+	table := volumeDetails(v)
+
+	var differing, skipped []string
+	for _, before := range begun.Copies {
+		if !before.Verifying || before.State == blixardv1.CopyState_COPY_STATE_REMOVING {
+			continue
+		}
+
+		after := copyOn(r, before.Node)
+		wasCompared := after.GetVerifyTime() != nil && !proto.Equal(after.VerifyTime, before.VerifyTime)
+		switch {
+		case !wasCompared:
+			skipped = append(skipped, "the copy on "+before.Node+" was not compared, because it has left the set or become the writer")
+		case len(after.Differences) > 0:
+			differing = append(differing, "the copy on "+after.Node+" "+vmview.DifferenceText(r, after))
+		default:
+			table.Notes = append(table.Notes, fmt.Sprintf("The copy of %s on %s is equal to the writer on %s", c.Name, after.Node, v.Status.Node))
+		}
+	}
+
+	switch {
+	case len(differing) > 0:
+		return &failure.Failure{
+			Code: failure.ExitError, What: "the copies of volume " + c.Name + " differ", Why: strings.Join(slices.Concat(differing, skipped), "; "),
+			Next: "check the disks of these hosts, and keep one version with 'blixard volume repair " + c.Name + " --from HOST'",
+		}
+	case len(skipped) > 0:
+		return &failure.Failure{
+			Code: failure.ExitConflict, What: "volume " + c.Name + " was not verified completely", Why: strings.Join(skipped, "; "),
+			Next: "try again when 'blixard volume get " + c.Name + "' shows that the copies are current",
+		}
+	}
+	return s.Print(v, table)
+}
+
+type volumeRepairCmd struct {
+	Name string `arg:"" help:"Name of the volume, or VM.DISK.UID for a disk of a VM." predictor:"volume"`
+	From string `required:"" placeholder:"NODE" help:"Host whose version is kept." predictor:"node"`
+}
+
+func (c *volumeRepairCmd) Run(s *session.Session) error {
+	before, err := s.API.Volume.RepairVolume(s.Context(), &blixardv1.RepairVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
+	if err != nil {
+		return err
+	}
+
+	consequence := c.describeConsequence(before)
+	if !s.Yes && !s.IsInteractive() {
+		return &failure.Failure{
+			Code: failure.ExitUsage, What: "volume " + c.Name + " was not repaired", Why: consequence,
+			Next: fmt.Sprintf("to accept that, run 'blixard volume repair %s --from %s --yes'", c.Name, c.From),
+		}
+	}
+	if err := s.Confirm(fmt.Sprintf("Repair volume %s from %s? Then %s.", c.Name, c.From, consequence)); err != nil {
+		return err
+	}
+
+	return s.RunChange(func(id string) error {
+		request := &blixardv1.RepairVolumeRequest{RequestId: id, Name: c.Name, Uid: before.Uid, Node: c.From}
+		begun, err := s.API.Volume.RepairVolume(s.Context(), request)
+		if err != nil {
+			return err
+		}
+		if !s.Flags.Wait {
+			return showVolume(s, begun)
+		}
+
+		ended, err := awaitReplication(s, "repair", begun, func(r *blixardv1.Replication) bool { return r.GetRepairFrom() == c.From })
+		if err != nil {
+			return err
+		}
+		return c.showResult(s, before.Status.Replication, ended)
+	})
+}
+
+// describeConsequence returns what the repair of a volume changes, as a clause.
+func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
+	r := v.Status.Replication
+	source := copyOn(r, c.From)
+	if !source.GetCurrent() {
+		return fmt.Sprintf("the blocks that %s can't read get the version of %s, which may be outdated", v.Status.Node, c.From)
+	}
+
+	consequence := fmt.Sprintf("the regions that differ are saved and overwritten on %s", strings.Join(c.overwrittenHosts(r), " and "))
+	if len(source.Differences) == 0 {
+		return consequence
+	}
+
+	guest := "the VM that writes the volume"
+	if users := v.Status.Users; len(users) == 1 {
+		guest = users[0].Vm
+	}
+	return consequence + ", and " + guest + " restarts if it is running"
+}
+
+// overwrittenHosts returns the hosts whose current copies may differ from the chosen one.
+func (c *volumeRepairCmd) overwrittenHosts(r *blixardv1.Replication) (hosts []string) {
+	changesWriter := len(copyOn(r, c.From).GetDifferences()) > 0
+	for _, other := range r.Copies {
+		differs := changesWriter || len(other.Differences) > 0
+		if differs && other.Current && other.Node != c.From {
+			hosts = append(hosts, other.Node)
+		}
+	}
+	return hosts
+}
+
+// showResult prints a repaired volume, or returns an error if the repair was cancelled.
+func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Replication, v *blixardv1.Volume) error {
+	r := v.Status.Replication
+	stillDiffers := func(was *blixardv1.VolumeCopy) bool {
+		return was.Current && len(copyOn(r, was.Node).GetDifferences()) > 0
+	}
+	hasOtherWriter := v.Status.Node != before.Copies[0].Node
+	if hasOtherWriter || !copyOn(r, c.From).GetCurrent() || slices.ContainsFunc(before.Copies, stillDiffers) {
+		return &failure.Failure{
+			Code: failure.ExitConflict, What: fmt.Sprintf("volume %s was not repaired completely from %s", c.Name, c.From),
+			Why:  "its copies are " + vmview.CopiesText(v.Status.Node, r),
+			Next: "'blixard events' shows the reason; try again when the copies are current",
+		}
+	}
+
+	table := volumeDetails(v)
+	if hosts := c.overwrittenHosts(before); len(hosts) > 0 {
+		table.Notes = append(table.Notes, fmt.Sprintf("Each region that was overwritten is saved on %s: blixard disk list --left", strings.Join(hosts, " and ")))
+	}
+	return s.Print(v, table)
+}
+
+// awaitReplication returns a volume once isBusy is false for its copies.
+func awaitReplication(s *session.Session, what string, v *blixardv1.Volume, isBusy func(*blixardv1.Replication) bool) (*blixardv1.Volume, error) {
+	s.ExtendTimeout(verifyTimeout)
+	return volumeWait(s, what, v, func(v *blixardv1.Volume) (bool, error) {
+		switch v.GetStatus().GetPhase() {
+		case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
+			return volumeReady(v) // which explains these phases
+		}
+		return !isBusy(v.Status.Replication), nil
+	}).Await(s)
+}
+
+func isVerifying(r *blixardv1.Replication) bool {
+	return slices.ContainsFunc(r.GetCopies(), (*blixardv1.VolumeCopy).GetVerifying)
+}
+
+// copyOn returns the copy on a host, or nil.
+func copyOn(r *blixardv1.Replication, node string) *blixardv1.VolumeCopy {
+	for _, c := range r.GetCopies() {
+		if c.Node == node {
+			return c
+		}
+	}
+	return nil
+}

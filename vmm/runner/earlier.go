@@ -124,7 +124,7 @@ func ClusterOfDisks(state string) string {
 		entries, _ := os.ReadDir(filepath.Join(state, name)) // New reports a directory that can't be read
 		return len(entries) > 0
 	}
-	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "left"}, hasEntries) {
+	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "left", "saved"}, hasEntries) {
 		return ""
 	}
 

@@ -50,11 +50,17 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 		if !m.InSync || m.Verification != nil {
 			m.Percent = min(progress.GetPercent(), 100)
 		}
-		if m.InSync || m.Condition == progress.GetCondition() {
+
+		// A mirror that is dropped again and again stays too slow while it is in the set, so that it is replaced.
+		condition := progress.GetCondition()
+		if m.InSync && condition != tooSlow {
+			condition = noCondition
+		}
+		if m.Condition == condition {
 			continue
 		}
 
-		m.Condition = progress.GetCondition()
+		m.Condition = condition
 		if stall := e.site.describeStall(e.Volume, c); stall != "" {
 			e.Events = append(e.Events, Event{"CopyStalled", e.site.Node(c.NodeId).GetName(), stall})
 		}

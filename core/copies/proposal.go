@@ -103,7 +103,11 @@ func (e *Edit) joinSet(c *logv1.VolumeCopy) {
 	m.JoinedRevision = e.site.Index
 	m.LeftAt = nil
 	m.Superseded = false
-	clearProgress(m)
+	m.Percent = 0
+	m.Queued = false
+	if m.Condition != tooSlow { // see followProgress
+		m.Condition = noCondition
+	}
 
 	if m.VerifiedAt == 0 { // the first catch-up has compared everything
 		e.noteCompared(m)

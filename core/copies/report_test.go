@@ -214,6 +214,23 @@ func TestConditionOfMirror(t *testing.T) {
 	}
 }
 
+// Each drop stalls the guest, so short stays in the set must not restart the time until the replacement.
+func TestMirrorThatIsDroppedAgainAndAgainStaysAbsent(t *testing.T) {
+	s := newScene(t)
+	s.mirror(bee).InSync = false
+	s.reportCondition(bee, tooSlow)
+	since := s.mirror(bee).AbsentSince
+	stillTooSlow := []*logv1.CopyProgress{{Id: &logv1.CopyID{NodeId: bee}, Condition: tooSlow}}
+
+	s.reportSession(&logv1.ReplicationReport{Change: s.proposal(proposesAdd, bee), Progress: stillTooSlow})
+	s.reportCondition(bee, tooSlow)
+	s.want("in sync", s.mirror(bee).InSync, true)
+	s.want("absent since", s.mirror(bee).AbsentSince, since)
+
+	s.reportSession(&logv1.ReplicationReport{})
+	s.want("absent since, after it has kept up", s.mirror(bee).AbsentSince, 0)
+}
+
 // addOther adds a volume that has its writer on cat, and a mirror on bee.
 func (s *scene) addOther(m *logv1.Mirror) {
 	s.others = append(s.others, &logv1.ClusterVolume{Uid: "other", NodeId: cat, Copies: []*logv1.VolumeCopy{{NodeId: bee, Mirror: m}}})

@@ -2,11 +2,14 @@ package e2e
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
@@ -61,6 +64,28 @@ var _ = documented("cluster.md", "When an address changes", func(p *page) {
 	}
 	n1.Must(createTicker("later")...)
 	n1.AwaitRunning("web", `n\d`)
+})
+
+var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
+	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
+	n1.createOn("n2", createCounter("db")...)
+	n1.AwaitOutput("start 1", "vm", "logs", "db")
+
+	orPanic(0, n2.node.Attach())
+	n2.node.Kill()
+	orPanic(0, os.Remove(filepath.Join(n2.node.DataDir, daemon.DatabaseFile)))
+	n1.AwaitReady(1)
+
+	p.Run("remove --lost")
+	p.Fill("blx1.eyJh...", n1.invite("--role", "host"))
+	p.Run("cluster join")
+	if running := n2.node.RunningVMs(); len(running) > 0 {
+		p.Errorf("the old guests still run: %v", running)
+	}
+
+	p.Run("node confirm-off")
+	n1.AwaitOutput("db", "disk", "list", "--left")
+	p.Run("disk list")
 })
 
 var _ = documented("cluster.md", "Work on a machine", func(p *page) {

@@ -221,6 +221,8 @@ func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCop
 		c := &blixardv1.DrainCopy{Volume: v.Name, Node: n.Name, Moving: isMoving}
 		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
 			c.Target, c.Percent = r.Copies[i].Node, r.Copies[i].Percent
+		} else if m := copies.On(v, n.Id).GetMirror(); m.GetVerification() != nil {
+			c.Percent = m.Percent
 		}
 		list = append(list, c)
 		return true

@@ -48,6 +48,8 @@ func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOr
 		switch {
 		case p.Verification != nil && w.IsDropping.Load():
 			r.Change = &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: r.Key, Id: p.Id}
+		case p.Verification != nil && w.HoldsVerifications.Load():
+			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: 42})
 		case p.Verification != nil && percent == 100:
 			r.Change = &logv1.SetChange{
 				Kind: logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED, Version: o.Version, SessionKey: r.Key, Id: p.Id, Verification: p.Verification.Id,

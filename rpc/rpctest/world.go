@@ -26,6 +26,8 @@ type World struct {
 	Rot []*logv1.Extent
 	// IsDropping makes the sessions drop each mirror that they are verifying.
 	IsDropping atomic.Bool
+	// HoldsVerifications keeps each verification at 42 percent.
+	HoldsVerifications atomic.Bool
 
 	sync.Mutex
 	State *cluster.State

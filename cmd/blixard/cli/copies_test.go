@@ -191,6 +191,15 @@ func TestDrainWaitsForCopies(t *testing.T) {
 	c.want("node drain n3", "the copy of data stays", "no VM to move")
 }
 
+// The default timeout of a drain begins again only when its progress changes.
+func TestDrainShowsTheLastVerification(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("volume create data --size 16 --host n1 --copies 2")
+	c.HoldsVerifications.Store(true)
+	release := &trigger{text: "waiting for the copies of data (verifying 42%)", do: func() { c.HoldsVerifications.Store(false) }}
+	c.run(0, release, "node drain n2")
+}
+
 func TestRecoverVolumeNeedsConsentAndWaitsForTheLease(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.percent.Store(42)

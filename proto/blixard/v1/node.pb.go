@@ -814,7 +814,7 @@ type DrainCopy struct {
 	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// The name of the host of the replacement; empty: none.
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// As VolumeCopy.percent, of the replacement.
+	// As VolumeCopy.percent, of the replacement. Without a target: how much of the copy is verified before its removal.
 	Percent uint32 `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
 	// The copy leaves without a further change of the cluster.
 	Moving bool `protobuf:"varint,4,opt,name=moving,proto3" json:"moving,omitempty"`

@@ -223,9 +223,13 @@ func drainText(n *blixardv1.Node) string {
 	}
 	var copying []string
 	for _, c := range n.GetStatus().GetDrain().GetCopies() {
-		if c.Moving && c.Target != "" {
+		switch {
+		case !c.Moving:
+		case c.Target != "":
 			copying = append(copying, fmt.Sprintf("%s to %s (%d%%)", c.Volume, c.Target, c.Percent))
-		} else if c.Moving {
+		case c.Percent > 0:
+			copying = append(copying, fmt.Sprintf("%s (verifying %d%%)", c.Volume, c.Percent))
+		default:
 			copying = append(copying, c.Volume)
 		}
 	}

@@ -650,7 +650,7 @@ class DrainCopy(TypedDict, total=False):
     volume: str
     # The name of the host of the replacement; empty: none.
     target: str
-    # As VolumeCopy.percent, of the replacement.
+    # As VolumeCopy.percent, of the replacement. Without a target: how much of the copy is verified before its removal.
     percent: int
     # The copy leaves without a further change of the cluster.
     moving: bool

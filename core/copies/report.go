@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -15,8 +14,8 @@ const (
 	keyBytes      = 32
 	maxErrorBytes = 400
 
-	// confirmedInterval is how often the checkpoint of a running session is stored.
-	confirmedInterval = uint64(10 * time.Minute)
+	// confirmedInterval is how often the checkpoint of a running session is stored, in nanoseconds.
+	confirmedInterval = 10 * 60 * 1e9
 )
 
 // The faults of a file that lacks data.

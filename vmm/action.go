@@ -85,11 +85,15 @@ const (
 	// Report.BootMiB. Done is sent within seconds, with an error if the guest has not reached that size.
 	// The report shows the actual size. The guest can reclaim the memory at any time.
 	Balloon
+	// Abandon kills the instance's shim, and with it the guest, also if the disk hangs. Abandon overtakes all other
+	// actions, and no Start or Receive that was ordered earlier starts a guest after its success. Processes that are
+	// stuck in the kernel may remain, and the instance is reported as alive until they have ended.
+	Abandon
 )
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
-	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon",
+	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon",
 }
 
 func (v Verb) String() string {
@@ -100,7 +104,7 @@ func (v Verb) String() string {
 }
 
 // Action is one order of the VM manager. Actions run at least once, so every verb is idempotent. The
-// actions of one VM run in order, except Build and Probe. Actions of different VMs run in any order.
+// actions of one VM run in order, except Build, Probe and Abandon. Actions of different VMs run in any order.
 type Action struct {
 	// ID is returned in Done. IDs ascend until the daemon restarts.
 	ID       uint64

@@ -7,5 +7,5 @@ import (
 
 func TestEnumsPrintTheirNames(t *testing.T) {
 	wantEqual(t, fmt.Sprint(Build, Balloon, Alive, Loaded), "Build Balloon Alive Loaded")
-	wantEqual(t, (Balloon + 1).String(), fmt.Sprintf("Verb(%d)", Balloon+1))
+	wantEqual(t, (Abandon + 1).String(), fmt.Sprintf("Verb(%d)", Abandon+1))
 }

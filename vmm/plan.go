@@ -15,6 +15,8 @@ type Context struct {
 	// Deadline returns the deadline of this epoch's lease of a length in
 	// milliseconds, in BOOTTIME nanoseconds; 0 when it has none.
 	Deadline func(lengthMs uint32) int64
+	// KillTime returns how long a killed process may still run guest code, in BOOTTIME nanoseconds.
+	KillTime func() int64
 	// NextID returns ascending action IDs.
 	NextID func() uint64
 	// ShutdownAt is when the host began to shut down, or 0. Guests are then stopped, and none starts.
@@ -28,11 +30,13 @@ type Context struct {
 func (u *Unit) Plan(now int64, c Context) *Action {
 	u.due, u.starved, u.finished = never, false, false
 	u.recordExit(now)
-	var a *Action
-	switch u.Seen.Liveness {
-	case Alive:
+	u.updateFullVolumes()
+	a := u.planAbandon(now, c)
+	switch {
+	case u.awaitsAbandon():
+	case u.Seen.Liveness == Alive:
 		a = u.planAlive(now, c)
-	case Down:
+	case u.Seen.Liveness == Down:
 		a = u.planDown(now, c)
 	default:
 		a = u.planAbsent(now, c)

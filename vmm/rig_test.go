@@ -155,6 +155,7 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 	c := Context{
 		Host: r.host, Deadline: func(ms uint32) int64 { return r.leases[ms] },
 		NextID: func() uint64 { r.lastID++; return r.lastID }, ShutdownAt: r.shutdownAt, Held: r.held,
+		KillTime: func() int64 { return killTime },
 	}
 	var got []Verb
 	for len(got) <= len(want) {

@@ -38,6 +38,8 @@ type Unit struct {
 	balloon   balloon
 	replica   replica
 
+	abandonment abandonment
+
 	pendingSnapshot string                           // uid of the Snapshot in progress
 	snapshots       map[string]*logv1.SnapshotResult // results, by uid
 	restoredIndex   uint64                           // index of the newest restore that must not be repeated
@@ -108,6 +110,7 @@ type diskState struct {
 	missing       []string        // VMDisk.uid of the disks that the newest failed start did not find
 	disposalAsked bool            // ShouldAskDisposal has returned true for the unclaimed files
 	disposal      *logv1.Disposal // which unclaimed files may be deleted; nil until the cluster answers
+	fullVolumes   []string        // see FullVolumes
 }
 
 // status is what Observation reports to the cluster.
@@ -228,6 +231,10 @@ func (u *Unit) Finish(now int64, d Done) {
 	}
 	if u.health.probeID != 0 && d.Action == u.health.probeID {
 		u.finishProbe(now, d)
+		return
+	}
+	if u.abandonment.actionID != 0 && d.Action == u.abandonment.actionID {
+		u.finishAbandon(now, d)
 		return
 	}
 	if d.Action != u.pendingID || u.pendingVerb == 0 {
@@ -359,7 +366,8 @@ func (u *Unit) instanceFor(attempt uint32) shim.Instance {
 
 // Idle reports whether the unit can be dropped: it has no assignment, files or pending action.
 func (u *Unit) Idle() bool {
-	return u.Want == nil && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.build.id == 0
+	hasAction := u.pendingVerb != 0 || u.build.id != 0 || u.abandonment.actionID != 0
+	return u.Want == nil && u.Seen.Liveness == Absent && !hasAction
 }
 
 // neverRun reports whether the VM has never run on this host, has no process and is not being
@@ -414,6 +422,9 @@ func (u *Unit) Observation() *logv1.Observation {
 		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
 		Migration: u.migrationReport(), LastFailure: u.status.lastFailure, Replica: u.replicaState(),
 		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.disks.missing, NeverRun: u.neverRun(), Finished: u.finished,
+	}
+	if u.isAbandoned() {
+		o.Removed = true
 	}
 	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation
 		o.Disks = u.Seen.Disks

@@ -95,10 +95,13 @@ func (c *Contract) Ordered(a vmm.Action) {
 		h.takenOver = a.Instance
 	}
 	c.orders[a.ID] = a
-	if a.Verb != vmm.Build && a.Verb != vmm.Probe {
+	if isQueued(a.Verb) {
 		c.lanes[a.Instance.UID] = append(c.lanes[a.Instance.UID], a.ID)
 	}
 }
+
+// isQueued reports whether an action waits for the earlier ones of its VM.
+func isQueued(v vmm.Verb) bool { return v != vmm.Build && v != vmm.Probe && v != vmm.Abandon }
 
 // Observed records an observation, and returns its violations of the contract.
 func (c *Contract) Observed(o vmm.Observed) (broken []string) {
@@ -181,7 +184,7 @@ func (c *Contract) checkDone(d vmm.Done) {
 	if d.UID != uid {
 		c.addViolation("the answer to %v of %s is one for %s", a.Verb, uid, d.UID)
 	}
-	if lane := c.lanes[uid]; a.Verb != vmm.Build && a.Verb != vmm.Probe {
+	if lane := c.lanes[uid]; isQueued(a.Verb) {
 		if lane[0] != d.Action {
 			c.addViolation("%v of %s (%d) is answered before %v (%d)", a.Verb, uid, d.Action, c.orders[lane[0]].Verb, lane[0])
 		}

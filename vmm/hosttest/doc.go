@@ -14,7 +14,7 @@
 //
 //   - After each daemon start, the inventory comes first, and only once.
 //   - Every Done answers one action of this daemon, once, and names the same VM.
-//   - The actions for one VM are answered in order, except Build and Probe.
+//   - The actions for one VM are answered in order, except Build, Probe and Abandon.
 //   - Only a Build returns a runner, only a Snapshot an image, and only a Probe "unknown".
 //   - An alive instance was ordered to start here, or was found by an inventory.
 //   - Once an instance is down or killed, only a higher (generation, index, attempt) can be alive.

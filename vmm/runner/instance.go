@@ -51,12 +51,13 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
-	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, shim.Start{
+	start := shim.Start{
 		Instance: a.Instance, Host: a.Host, Page: v.rec.Lease.Page,
 		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Console: c.Output, Logs: c.Logs,
 		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup, Inherit: c.Inherit,
 		Locks: v.dirsToLock(),
-	})
+	}
+	s, err := v.spawnUnlessAbandoned(a, func() (*shims.Shim, error) { return v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, start) })
 	if err == nil {
 		v.attachShim(s)
 		return nil

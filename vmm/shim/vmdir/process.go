@@ -30,6 +30,17 @@ func Alive(p shim.Process) bool {
 	return err == nil && now.start == p.Start && (now.state != 'Z' && now.state != 'X' || now.threads > 1)
 }
 
+// IsExiting reports whether the first thread of a process has begun its exit, or the process is gone.
+func IsExiting(p shim.Process) bool {
+	const exiting = 0x4 // PF_EXITING
+
+	now, err := readStat(p.PID)
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
+	}
+	return now.start != p.Start || now.flags&exiting != 0
+}
+
 // Parent returns the pid of the present parent.
 func Parent(pid int) (int, error) {
 	s, err := readStat(pid)
@@ -38,12 +49,13 @@ func Parent(pid int) (int, error) {
 
 type stats struct {
 	start   uint64
+	flags   uint64
 	parent  int
 	threads int
 	state   byte
 }
 
-// readStat reads fields 3, 4, 20 and 22 of /proc/PID/stat; field 2 is in parentheses and
+// readStat reads fields 3, 4, 9, 20 and 22 of /proc/PID/stat; field 2 is in parentheses and
 // may hold anything.
 func readStat(pid int) (s stats, err error) {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
@@ -56,6 +68,9 @@ func readStat(pid int) (s stats, err error) {
 	}
 	s.state = f[0][0]
 	s.parent, err = strconv.Atoi(string(f[1]))
+	if err == nil {
+		s.flags, err = strconv.ParseUint(string(f[6]), 10, 64)
+	}
 	if err == nil {
 		s.threads, err = strconv.Atoi(string(f[17]))
 	}

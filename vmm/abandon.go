@@ -1,0 +1,96 @@
+package vmm
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A VM with copies leaves a disk that hangs or is full. A hung disk keeps processes in the kernel, where no signal
+// ends them, and it keeps the VM's files. So the host acknowledges the removal earlier than usual:
+//
+//	Assignment.Abandon ──► Abandon ──► Done ──► the kill time passes ──► Observation.Removed
+//
+// The argument is that of a fence: the shim was killed, and the kill time later no guest code runs. As after a fence,
+// the host removes the processes and files when it can. Until then they keep their volumes from all other uses.
+
+// abandonment tracks the Abandon of one incarnation.
+type abandonment struct {
+	incarnation *logv1.Incarnation // nil unless an Abandon was ordered
+	actionID    uint64             // of the Abandon in progress, or 0
+	retryAt     int64
+	killedAt    int64 // when the Abandon has succeeded, or 0
+	isSettled   bool  // the kill time has passed since then
+}
+
+// planAbandon returns the Abandon that is due, or nil. An Abandon does not wait for other actions, because they may hang.
+func (u *Unit) planAbandon(now int64, c Context) *Action {
+	a := &u.abandonment
+	if a.actionID != 0 {
+		return nil
+	}
+	if !u.hasOrderedAbandon() {
+		*a = abandonment{}
+	}
+	if !u.Want.GetAbandon() || u.Removed() {
+		return nil
+	}
+
+	if a.killedAt != 0 {
+		a.isSettled = !u.waitsUntil(now, a.killedAt+c.KillTime())
+		return nil
+	}
+	if u.waitsUntil(now, a.retryAt) {
+		return nil
+	}
+
+	if u.Seen.Liveness == Alive {
+		u.stopDeadline = now // the exit is not a failure
+		u.killedAt = now
+	}
+	u.setStatus(logv1.Phase_PHASE_DELETING, "Abandoned", "the VM is killed, because the disk of its host hangs or is full")
+
+	action := u.newAction(c, Abandon)
+	a.incarnation = u.Want.Incarnation
+	a.actionID = action.ID
+	return action
+}
+
+func (u *Unit) finishAbandon(now int64, d Done) {
+	u.abandonment.actionID = 0
+	if d.Err != "" {
+		u.abandonment.retryAt = now + killRetry
+		return
+	}
+	u.abandonment.killedAt = now
+}
+
+// hasOrderedAbandon reports whether the newest Abandon was for the present assignment.
+func (u *Unit) hasOrderedAbandon() bool {
+	return u.Want.GetAbandon() && logv1.Equal(u.abandonment.incarnation, u.Want.Incarnation)
+}
+
+// isAbandoned reports whether the VM was to be abandoned, and no guest of it can execute here any more.
+func (u *Unit) isAbandoned() bool { return u.hasOrderedAbandon() && u.abandonment.isSettled }
+
+// awaitsAbandon reports whether all other actions must wait. A late Abandon would kill a later instance, and a Kill adds nothing to it.
+func (u *Unit) awaitsAbandon() bool {
+	return u.abandonment.actionID != 0 || (u.hasOrderedAbandon() && u.Seen.Liveness == Alive)
+}
+
+// FullVolumes returns the uids of the replicated volumes for which the guest is paused, because the disk is full.
+// An abandoned VM keeps its list, so that the cluster does not place it here again.
+func (u *Unit) FullVolumes() []string { return u.disks.fullVolumes }
+
+func (u *Unit) updateFullVolumes() {
+	if u.Want.GetAbandon() {
+		return
+	}
+	u.disks.fullVolumes = nil
+	if !u.Seen.DiskFull {
+		return
+	}
+	for _, v := range u.Want.GetVolumes() {
+		if v.Volume.GetReplication().GetWriter() && !v.ReadOnly {
+			u.disks.fullVolumes = append(u.disks.fullVolumes, v.Volume.Uid)
+		}
+	}
+}

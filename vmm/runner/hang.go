@@ -1,0 +1,73 @@
+package runner
+
+import (
+	"errors"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// When the disk of the host hangs, so does each queue that touches it. The code in this file uses no queue, and no
+// file outside of the run directory.
+
+// watchDisk keeps HostFacts.disk_hangs up to date, until the host is closed.
+func (h *Host) watchDisk() {
+	storage.WatchDisk(h.ctx, h.volumes.Dir(), func(hangs bool) {
+		// The log may be on the same disk, so the cluster comes first.
+		h.updateFacts(func(facts *logv1.HostFacts) { facts.DiskHangs = hangs })
+		if hangs {
+			go h.cfg.Log.Error("the disk does not respond: no VMs are placed on this host", "dir", h.volumes.Dir())
+		} else {
+			go h.cfg.Log.Info("the disk responds again")
+		}
+	})
+}
+
+// startAbandon executes an Abandon beside the VM's queue.
+func (h *Host) startAbandon(a vmm.Action) {
+	h.withVM(a.Instance.UID, func(v *vm) bool {
+		v.cancelSuperseded(vmm.Kill)
+		h.workers.Go(func() {
+			begin := time.Now()
+			err := v.abandon(a)
+
+			done := vmm.Done{Action: a.ID, UID: v.uid}
+			result := "ok"
+			if err != nil {
+				done.Err = err.Error()
+				result = "failed"
+			}
+			h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
+
+			if h.cfg.Answered != nil {
+				h.cfg.Answered(a.Verb, result, time.Since(begin))
+			}
+			h.warnIfError("failed to abandon a VM; trying again", err)
+		})
+		return true
+	})
+}
+
+// errAbandoned refuses a start that was stuck in the VM's queue while the VM has left the host.
+var errAbandoned = errors.New("the VM has left this host during its start")
+
+// abandon kills the VM, and voids the starts that were ordered earlier. Any goroutine may call it.
+func (v *vm) abandon(a vmm.Action) error {
+	v.spawning.Lock()
+	defer v.spawning.Unlock()
+	v.abandonedBy = a.ID
+	return shims.Halt(v.paths.Run)
+}
+
+// spawnUnlessAbandoned calls spawn, unless an Abandon has overtaken the action.
+func (v *vm) spawnUnlessAbandoned(a vmm.Action, spawn func() (*shims.Shim, error)) (*shims.Shim, error) {
+	v.spawning.Lock()
+	defer v.spawning.Unlock()
+	if a.ID < v.abandonedBy {
+		return nil, errAbandoned
+	}
+	return spawn()
+}

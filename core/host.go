@@ -27,6 +27,7 @@ type host struct {
 	inventory
 	facts   *logv1.HostFacts
 	network hostNetwork
+	stalls  stalls
 
 	epoch              uint64
 	hasAssignments     bool // the full list for this epoch has arrived
@@ -102,7 +103,7 @@ func newHost(n *Node) *host {
 		lastNonce: n.cfg.Seed, oldestNonce: n.cfg.Seed,
 		lastSyncAt: n.now.Boot - defaultRenew, lastRenewalAt: n.now.Boot - defaultRenew, sequence: uint64(n.now.Boot),
 	}
-	h.planContext = vmm.Context{Host: h.shimIdentity(), Deadline: h.leaseDeadline, NextID: h.nextActionID}
+	h.planContext = vmm.Context{Host: h.shimIdentity(), Deadline: h.leaseDeadline, KillTime: h.killTime, NextID: h.nextActionID}
 	return h
 }
 
@@ -110,6 +111,7 @@ func newHost(n *Node) *host {
 func (h *host) handleObserved(o Observed) {
 	if o.Facts != nil {
 		h.facts = o.Facts
+		h.noteHang()
 		h.needsGrant = true
 	}
 	if o.Network != nil {
@@ -121,9 +123,8 @@ func (h *host) handleObserved(o Observed) {
 		h.needsGrant = true
 	}
 	if o.Volumes != nil {
-		h.sequence++
-		h.volumes = logv1.Clone(o.Volumes)
-		h.volumes.Sequence = h.sequence
+		h.stalls.listed = o.Volumes
+		h.renewInventory()
 		h.needsGrant = true
 	}
 	if o.Kept > h.appliedSnapshotRevision {
@@ -307,6 +308,7 @@ func (h *host) maybeSync() {
 	h.lastNonce++
 	h.pendingSyncs[h.lastNonce] = h.now.Boot
 	h.expireSyncs()
+	h.updateStalls()
 	s := &logv1.Sync{
 		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.lastNonce, Revision: h.assignmentRevision,
 		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),

@@ -386,7 +386,7 @@ func Copies(c *Config) {
 	m.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
 	for _, name := range []string{
 		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
-		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained",
+		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull",
 	} {
 		m.Weights[name] = r.IntN(3)
 	}

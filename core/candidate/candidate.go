@@ -38,6 +38,7 @@ func Host(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	if d := f.GetDiskShortage(); d != nil {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
+	host.Hung = f.GetDiskHangs()
 	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
 	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
 	for _, hv := range f.GetHypervisors() {

@@ -40,6 +40,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	}
 	if a.Remove {
 		a.Disposal, a.UnlessRun = owndisk.Disposal(vm, node), !records.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
+		a.Abandon = p.Abandoned
 		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
 			return a
 		}

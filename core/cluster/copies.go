@@ -24,7 +24,7 @@ import (
 func copySite(s *State) copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled,
+		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled, CouldRun: s.couldRun,
 		HasAllReports: func() bool {
 			return len(usage.First(catalog.Find[*logv1.Node](&s.catalog, "", catalog.Searching), 1)) == 0
 		},
@@ -78,7 +78,7 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64, avoidedZones []string) ite
 					h.Used.MilliCPU, h.Used.MemoryMiB = 0, 0
 				}
 				fits := !slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
-					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full
+					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full || o.Kind == schedule.Hung
 				})
 				if fits && !slices.Contains(avoidedZones, h.Labels[schedule.ZoneLabel]) && !yield(s.Node(h.ID)) {
 					return
@@ -104,7 +104,8 @@ func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
 		if v := s.Volume(name); !site.IsAtRest(v, s.VolumeUses(v.Uid)) {
-			if g, _ := groupOf(s, v); slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
+			g, vm := groupOf(s, v)
+			if mustAbandon(s, vm) || slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
 				op.Volumes = append(op.Volumes, name)
 			}
 		}
@@ -260,7 +261,8 @@ func followCopies(tx *tx, old *logv1.VM) {
 	}
 	node = copyNode(node)
 	volumes := copySite(tx.State).VolumesOf(vm)
-	mustLeave := copySite(tx.State).MustLeave(vm)
+	isAbandonDue := mustAbandon(tx.State, vm)
+	mustLeave := copySite(tx.State).MustLeave(vm) || isAbandonDue
 	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	switch target := vm.GetMigration().GetOther(); {
 	case records.IsMigrating(vm):
@@ -280,6 +282,8 @@ func followCopies(tx *tx, old *logv1.VM) {
 		} else {
 			tx.putRecord(nodeKey(node.Id), node)
 		}
+	case isAbandonDue:
+		tx.abandon(vm, node)
 	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && copies.Anchor(vm) == 0:
 		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
 		tx.putAssignment(vm, node)

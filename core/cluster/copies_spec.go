@@ -307,11 +307,7 @@ func convertedMiB(s *State, old *logv1.VM, next *logv1.VMSpec) uint64 {
 
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
 func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
-	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool {
-		released := logv1.Shallow(vm)
-		released.Placement, released.HostLoss = nil, &logv1.HostLoss{}
-		return s.fitsNode(s.vmNeed(released), n)
-	})
+	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
 }
 
 // mayHaveKeptDisks reports whether a VM was deleted with keep_disks, or its tombstone may have expired.

@@ -138,6 +138,8 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + text.TriedElsewhere.With()
 	case p.Leaving:
 		why += "; " + text.LeavesItDrained.With()
+	case node.Host.Facts.GetDiskHangs():
+		why += "; " + text.But.With(text.NodeDiskHangs.With())
 	case p.Held:
 		why += "; " + text.StoppedUntilRestore.With(node.GetName())
 	case node.GetDrain() != nil && s.drainStep(node, vm, false) == logv1.DrainStep_DRAIN_STEP_NEXT:

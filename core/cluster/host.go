@@ -35,6 +35,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	h.Suspect, h.Off, h.SilentSince, h.Shutdown, h.Sequence, h.VolumeSequence = false, false, nil, nil, 0, 0
 	h.HeardRevision, h.Lapsed, h.SilentEarlier, h.WindowStart = tx.index, false, false, nil
 	if op.Facts != nil {
+		tx.recordDiskHang(n, op.Facts)
 		h.Facts = op.Facts
 	}
 	if reboot && len(tx.snapshotsAt(n.Id)) > 0 { // only a list that is newer than a snapshot can show that its files are gone
@@ -108,6 +109,8 @@ func (s *State) Unready(n *logv1.Node) string {
 		return text.NodeLapsed.With()
 	case isUnresponsive(n):
 		return text.NodeSilent.With(describe.SilentSince(n), n.Name)
+	case h.Facts.GetDiskHangs():
+		return text.NodeDiskHangs.With()
 	case h.Shutdown != nil:
 		return text.HostShutsDown.With()
 	case n.Drain != nil:

@@ -20,6 +20,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	}
 	n := copyNode(old)
 	if op.Facts != nil {
+		tx.recordDiskHang(n, op.Facts)
 		n.Host.Facts = op.Facts
 		tx.retryPending()
 	}

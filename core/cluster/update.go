@@ -281,6 +281,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	h.Used.MemoryMiB -= p.MemoryMib
 	h.Used.DiskMiB -= p.DiskMib
 	h.Away, h.Cordoned, h.Suspect, h.ShuttingDown = false, false, false, false // these only prevent new placements
+	h.Hung = false
 	var why []string
 	n := s.specNeed(spec)
 	if vm.Deallocated {

@@ -36,7 +36,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	}
 	n := s.Node(vm.GetPlacement().GetNodeId())
 	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed {
-		return vm
+		return showDiskHang(vm, n)
 	}
 	st, refused := vm.GetStatus(), s.Refused(n)
 	if n.Host.Shutdown.GetComplete() && refused == "" {

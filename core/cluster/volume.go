@@ -360,7 +360,7 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 			mib += reserve.VolumeMiB(v)
 		case v.Replication != nil && moving != nil && !isOpenByOther(s, v, moving):
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
-			copy(local.Copies[:], copies.Startable(v))
+			copy(local.Copies[:], copySite(s).Startable(v))
 			n.Local = append(n.Local, local)
 		default:
 			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
@@ -481,7 +481,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 			if isRecordable {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !copies.IsStaleInventory(v, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
+		case !copies.IsStaleReport(v, r, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -569,7 +569,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
-		isStale := old == nil || copies.IsStaleInventory(old, news.Revision)
+		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)
 		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
 			storeEdit(tx, e)
 			old = e.Volume

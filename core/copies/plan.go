@@ -33,6 +33,8 @@ type Site struct {
 	BusyOn func(node uint64) []*logv1.ClusterVolume
 	// WallTime is that of the entry. Only Observe needs it.
 	WallTime *timestamppb.Timestamp
+	// CouldRun reports whether a host could run a placed VM now, if the VM had lost its own.
+	CouldRun func(*logv1.VM, *logv1.Node) bool
 	// planned has the earlier edits of a plan, whose reservations the nodes don't show yet.
 	planned []*Edit
 }
@@ -204,7 +206,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 	isGood := func(id uint64) bool { return responds(s.Node(id)) && s.Node(id).Drain == nil }
 	for _, e := range edits {
 		v := e.Volume
-		hosts := Startable(v)
+		hosts := s.Startable(v)
 		best := s.mainHost(g, edits)
 		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
 		switch {

@@ -176,6 +176,9 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 	staysWithDisks := s.IsIdle(vm) && len(vm.Disks) > 0 // its volumes can move without it
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		hosts := Startable(v)
+		if hasStalledWriter(v) { // see MustAbandon
+			hosts = InSet(v)
+		}
 		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
 		return v.Replication.RecoverFrom != 0 || !staysWithDisks && len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
 	})
@@ -232,6 +235,9 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	}
 	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
 		return ""
+	}
+	if stall := s.describeStalledWriter(vm, volumes); stall != "" {
+		return "; " + stall
 	}
 	if risk != NoCopy {
 		return "; " + s.describeTakeover(vm, risk) + describeShortage(volumes)

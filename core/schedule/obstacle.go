@@ -44,6 +44,7 @@ const (
 	Link
 	BridgeHelper
 	DiskFiles
+	Hung
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -151,6 +152,8 @@ func (o Obstacle) Text() string {
 		return text.HostHasNoSnapshot.With()
 	case Disk:
 		return o.shortageText(text.HostDisk, text.HostDiskOnly, formatCount)
+	case Hung:
+		return text.HostDiskHangs.With()
 	case Full:
 		return text.HostDiskNearlyFull.With(o.Need)
 	}
@@ -188,6 +191,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	}
 	if h.Suspect {
 		to = append(to, Obstacle{Kind: Suspect})
+	}
+	if h.Hung {
+		to = append(to, Obstacle{Kind: Hung})
 	}
 	if h.ShuttingDown {
 		to = append(to, Obstacle{Kind: ShuttingDown})

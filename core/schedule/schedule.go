@@ -69,6 +69,8 @@ type Host struct {
 	Away bool
 	// Full is set if the disk is nearly full. The host then takes only VMs whose data it has.
 	Full *Shortage
+	// Hung is set if the disk does not respond.
+	Hung bool
 }
 
 // Networking is the way in which a host connects VMs to routed networks. The values are those of logv1.NetworkMode.

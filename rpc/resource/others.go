@@ -64,6 +64,8 @@ func nodeReason(n *logv1.Node) string {
 		return "ShutDown"
 	case h.GetShutdown() != nil:
 		return "ShuttingDown"
+	case h.GetFacts().GetDiskHangs():
+		return "DiskHung"
 	case h.GetFacts().GetDiskShortage() != nil:
 		return "DiskFull"
 	}

@@ -42,3 +42,25 @@ func (f NixCollect) inject(w *target) bool {
 	m.NixCollect()
 	return true
 }
+
+// HostHung makes the disk on which a host has its VMs stop responding. The daemon keeps its lease, so only the host
+// itself can release a VM.
+type HostHung struct {
+	Node world.Number
+	For  time.Duration
+}
+
+// Most hangs must outlast the limits of a host, after which a VM leaves.
+func (HostHung) draw(d drawer) Fault {
+	return HostHung{d.drawNode(), 25*time.Second + d.drawDuration()}
+}
+
+func (f HostHung) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || !m.On || m.IsDiskHung() {
+		return false
+	}
+	m.HangDisk()
+	w.undoAfter(f, f.For, m.ReleaseDisk)
+	return true
+}

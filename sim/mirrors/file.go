@@ -157,6 +157,8 @@ func (f *file) RunLater(after int64, call func()) {
 		case !m.On || m.Boots != boots:
 		case m.IsAsleep():
 			f.RunLater(min(m.AsleepUntil-f.w.Now, int64(time.Second)), call)
+		case m.IsDiskHung():
+			f.RunLater(int64(time.Second)-f.w.Now%int64(time.Second), call) // the same time for all keeps their order
 		default:
 			call()
 		}
@@ -183,6 +185,9 @@ func (f *file) Find(p *logv1.CopyPeer) *blocks.Copy {
 func (f *file) Reaches(other blocks.Host) bool {
 	from, to, net := f.machine, other.(*file).machine, f.w.Net
 	clogged := max(net.Clog[network.Link{From: from.Index, To: to.Index}], net.Clog[network.Link{From: to.Index, To: from.Index}])
+	if to.IsDiskHung() {
+		return false
+	}
 	return to.On && !to.IsAsleep() && (to.Daemon == nil || !to.Daemon.Paused) && net.IsConnected(from.Index, to.Index) && clogged <= f.w.Now
 }
 

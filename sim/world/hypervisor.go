@@ -30,6 +30,8 @@ type actionQueue struct {
 	killing bool
 	// building is the id of a Start that waits for Nix, or 0.
 	building uint64
+	// abandonedBy is the id of the newest Abandon, which voids the earlier starts.
+	abandonedBy uint64
 }
 
 func (d *Daemon) dispatchAction(a vmm.Action) {
@@ -59,6 +61,10 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	}
 	if a.Verb == vmm.Probe {
 		d.startProbe(a)
+		return
+	}
+	if a.Verb == vmm.Abandon {
+		d.startAbandon(a)
 		return
 	}
 	if a.Verb == vmm.Build {
@@ -269,6 +275,10 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 
 func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
+	if a.ID < d.queueOf(a.Instance.UID).abandonedBy {
+		d.finishAction(a.Instance.UID, a.ID, "the VM has left this host during its start")
+		return
+	}
 	if dir != nil && dir.HasProcess() {
 		err := ""
 		if dir.start.Instance != a.Instance || dir.Shim == nil {

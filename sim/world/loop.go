@@ -135,7 +135,7 @@ func (w *World) admitEvent(e *queued) bool {
 		d.holdEvent(*e)
 		return false
 	}
-	return true
+	return !w.postponeForDisk(*e)
 }
 
 func (w *World) dispatchEvent(e queued) {

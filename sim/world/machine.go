@@ -35,6 +35,7 @@ type Machine struct {
 	AsleepUntil    int64 // real time at which a suspend ends
 	BootID         string
 	DiskNearlyFull bool     // the disk that VMs are on is nearly full
+	diskHungSince  int64    // real time since which that disk does not respond, or 0
 	takenPorts     []uint32 // by other programs
 	Clock          clock.Clock
 	Disk           *disk.Disk
@@ -197,7 +198,8 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
 		AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
-		HostOnly: !m.Server && m.Index%3 == 0,
+		DiskHangs: m.hasNoticedHang(),
+		HostOnly:  !m.Server && m.Index%3 == 0,
 	})
 }
 

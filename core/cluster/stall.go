@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// diskHung is the reason of a running VM whose host has a disk that does not respond.
+const diskHung = "DiskHung"
+
+// recordDiskHang adds an event when the disk of a host stops responding, and when it responds again. The caller must
+// store the modified n.
+func (tx *tx) recordDiskHang(n *logv1.Node, facts *logv1.HostFacts) {
+	if facts.GetDiskHangs() == n.Host.Facts.GetDiskHangs() {
+		return
+	}
+
+	n.Host.HeardRevision = tx.index // Shown depends on the fact
+	if facts.GetDiskHangs() {
+		tx.addEvent("HostDiskHung", "", n.Name, text.NodeDiskHangs.With())
+	} else {
+		tx.addEvent("HostDiskResponds", "", n.Name, text.NodeDiskResponds.With())
+	}
+}
+
+// showDiskHang returns a VM with the reason why it may not work, although it runs or starts on a host that responds.
+func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
+	phase := vm.GetStatus().GetPhase()
+	isActive := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_STARTING || phase == logv1.Phase_PHASE_STOPPING
+	if !isActive || !host.GetHost().GetFacts().GetDiskHangs() {
+		return vm
+	}
+
+	vm = clone(vm)
+	vm.Status.Reason = diskHung
+	vm.Status.Message = text.NodeDiskHangs.With()
+	return vm
+}
+
+// mustAbandon reports whether the order to abandon a VM is due. The VM may be nil.
+func mustAbandon(s *State, vm *logv1.VM) bool {
+	p := vm.GetPlacement()
+	if p == nil || p.Abandoned || p.UnlessRun || vm.Deleting || copies.Anchor(vm) != 0 {
+		return false
+	}
+	// Only a fence releases a VM from a host that does not respond.
+	return !isUnresponsive(s.Node(p.NodeId)) && copySite(s).MustAbandon(vm)
+}
+
+// abandon orders the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.
+func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
+	p := vm.Placement
+	p.Leaving = true
+	p.Evacuated = true
+	p.Abandoned = true
+	p.Held = false
+	tx.putAssignment(vm, host)
+	tx.addEvent("VMMoving", vm.Name, host.Name, text.LeavesFailedDisk.With())
+}
+
+// couldRun reports whether a host could run a placed VM now, if the VM had lost its own.
+func (s *State) couldRun(vm *logv1.VM, host *logv1.Node) bool {
+	released := logv1.Shallow(vm)
+	released.Placement = nil
+	released.HostLoss = &logv1.HostLoss{}
+	return s.fitsNode(s.vmNeed(released), host)
+}

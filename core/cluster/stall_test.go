@@ -1,0 +1,92 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	faultHung = logv1.FileFault_FILE_FAULT_HUNG
+	faultFull = logv1.FileFault_FILE_FAULT_FULL
+)
+
+// stallWriter reports a fault of all volumes on ant, in an inventory that lags behind by some revisions.
+func (s copyFixture) stallWriter(fault logv1.FileFault, lag uint64) {
+	revision, orders := s.VolumeOrders(s.ant)
+	inv := &logv1.VolumeInventory{Revision: revision - lag, Sequence: s.Node(s.ant).Host.VolumeSequence + 1}
+	for _, o := range orders {
+		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, Copy: o.Copy, Error: "why", Fault: fault})
+	}
+	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.ant, inv)})
+}
+
+func (s copyFixture) changeFacts(host uint64, change func(*logv1.HostFacts)) {
+	facts := clone(s.Node(host).Host.Facts)
+	change(facts)
+	s.reportFrom(host, &logv1.HostReportOp{Facts: facts})
+}
+
+func hangDisk(f *logv1.HostFacts) { f.DiskHangs = true }
+func fillDisk(f *logv1.HostFacts) { f.DiskShortage = &logv1.DiskShortage{NeededMib: 300} }
+
+func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
+	healthy := func(*logv1.HostFacts) {}
+	lacksMemory := func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 1 }
+
+	for _, c := range []struct {
+		name   string
+		fault  logv1.FileFault
+		mirror func(*logv1.HostFacts)
+		waits  string // in 'vm explain'; empty: the VM leaves
+	}{
+		{"hung, and the mirror is healthy", faultHung, healthy, ""},
+		{"hung, and the mirror is nearly full", faultHung, fillDisk, ""},
+		{"hung, and the mirror hangs", faultHung, hangDisk, "waits for the disk of ant"},
+		{"hung, and the mirror lacks memory", faultHung, lacksMemory, "waits for the disk of ant"},
+		{"full, and the mirror is healthy", faultFull, healthy, ""},
+		{"full, and the mirror is nearly full", faultFull, fillDisk, "waits for free space on ant"},
+		{"full, and the mirror hangs", faultFull, hangDisk, "waits for free space on ant"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := newCopyFixture(t)
+			goodFacts := s.Node(s.bee).Host.Facts
+			s.changeFacts(s.bee, c.mirror)
+			s.stallWriter(c.fault, 0)
+
+			if c.waits != "" {
+				wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
+				wantEqual(t, strings.Contains(s.explain(), c.waits), true)
+				wantEqual(t, DueRepairs(s.State, s.meta.LoggedTime) == nil, true)
+
+				s.reportFrom(s.bee, &logv1.HostReportOp{Facts: goodFacts})
+				s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+			}
+			wantFields(t, s.wantAssigned("db"), fields{"Remove": true, "Abandon": true})
+			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant})
+
+			gone := observationOf(s.VM("db"), vmRunning)
+			gone.Removed = true
+			s.sendReport(s.ant, gone)
+			s.apply(&logv1.PlaceOp{})
+			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Placement.Abandoned": false})
+			s.wantSet(s.bee)
+		})
+	}
+}
+
+func TestHungHostNeedNotCarryOutItsOrders(t *testing.T) {
+	s := newCopyFixture(t)
+	s.stallWriter(faultHung, 1)
+	wantFields(t, s.wantAssigned("db"), fields{"Abandon": true})
+}
+
+func TestHungDiskIsShown(t *testing.T) {
+	s := newCopyFixture(t)
+	s.changeFacts(s.ant, hangDisk)
+	wantFields(t, s.Shown(s.VM("db")), fields{"Status.Reason": diskHung})
+	wantEqual(t, strings.Contains(s.explain(), "the disk of the host does not respond"), true)
+	wantEqual(t, s.Unready(s.Node(s.ant)) != "", true)
+	wantEqual(t, s.couldRun(s.VM("db"), s.Node(s.ant)), false)
+}

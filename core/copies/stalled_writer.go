@@ -1,0 +1,85 @@
+package copies
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A writer is stalled while its disk hangs or is full. Unlike after a failure of the disk, the guest still exists, and
+// continues when the stall ends. So the VM leaves only for a host on which it would run.
+
+// hasStalledWriter reports whether the disk of a volume's writer hangs or is full.
+func hasStalledWriter(v *logv1.ClusterVolume) bool {
+	fault := v.GetStatus().GetFault()
+	isStall := fault == logv1.FileFault_FILE_FAULT_HUNG || fault == logv1.FileFault_FILE_FAULT_FULL
+	return isStall && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED
+}
+
+// Startable is like the function with that name. A stalled writer is left out only for copies that are better off.
+func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
+	if !hasStalledWriter(v) {
+		return Startable(v)
+	}
+	better := slices.DeleteFunc(InSet(v), func(id uint64) bool { return !s.canRelieve(v, id) })
+	if len(better) == 0 {
+		return InSet(v)
+	}
+	return better
+}
+
+// canRelieve reports whether the copy on a host is a mirror that could end the stall of a volume.
+func (s Site) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
+	mirror := On(v, node).GetMirror()
+	host := s.Node(node)
+	if mirror == nil || mirror.Error != "" || !responds(host) {
+		return false
+	}
+
+	facts := host.Host.Facts
+	if facts.GetDiskHangs() {
+		return false
+	}
+	// A nearly full disk is still better than one that hangs.
+	return v.Status.Fault == logv1.FileFault_FILE_FAULT_HUNG || facts.GetDiskShortage() == nil
+}
+
+// MustAbandon reports whether a placed VM has a stalled volume, and another host could run the VM now.
+func (s Site) MustAbandon(vm *logv1.VM) bool {
+	volumes := s.VolumesOf(vm)
+	if !slices.ContainsFunc(volumes, hasStalledWriter) {
+		return false
+	}
+	return slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool {
+		staysStalled := func(v *logv1.ClusterVolume) bool { return hasStalledWriter(v) && !s.canRelieve(v, id) }
+		return !slices.ContainsFunc(volumes, staysStalled) && s.CouldRun(vm, s.Node(id))
+	})
+}
+
+// describeStalledWriter returns what a placed VM with a stalled volume waits for, or "".
+func (s Site) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
+	i := slices.IndexFunc(volumes, hasStalledWriter)
+	if i < 0 || !responds(s.Node(vm.Placement.NodeId)) {
+		return ""
+	}
+
+	v := volumes[i]
+	switch {
+	case vm.Placement.Abandoned:
+		return text.VolumeNote.With(v.Name, v.Status.Message)
+	case v.Status.Fault == logv1.FileFault_FILE_FAULT_HUNG:
+		return text.WaitsForHungDisk.With(v.Name, v.Node)
+	}
+	return text.WaitsForSpace.With(v.Name, v.Node)
+}
+
+// IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't carry out orders while its
+// disk hangs, so that fault counts at any revision.
+func IsStaleReport(v *logv1.ClusterVolume, r *logv1.VolumeReport, revision uint64) bool {
+	isAboutWriter := v.Replication != nil && !r.Absent && !r.Arriving && r.Copy == v.Copy
+	if isAboutWriter && r.Fault == logv1.FileFault_FILE_FAULT_HUNG {
+		return false
+	}
+	return IsStaleInventory(v, revision)
+}

@@ -191,7 +191,7 @@ func (s *Session) write() {
 	s.copy.file.isGuestWriting = false
 	if now := s.view.end(); err == nil {
 		copy(s.written[first:end], now[first:end])
-	} else if s.isRunning() && s.writer.HasOtherCopy() {
+	} else if s.isRunning() && !errors.Is(err, ErrFull) && s.writer.HasOtherCopy() { // a full disk ends no session
 		s.writer.Fail(err)
 	}
 }

@@ -275,6 +275,11 @@ func (v *Volumes) reportCopy(r *logv1.VolumeReport) {
 	}
 	if v.servers != nil {
 		r.Error = cmp.Or(v.servers.Report(r.Uid, r.Replication), r.Error)
+		fault, message := v.servers.Stall(r.Uid)
+		if message != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED {
+			r.Fault = fault
+			r.Error = message
+		}
 	}
 	if r.Replication == nil {
 		return

@@ -5,10 +5,12 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
@@ -24,8 +26,8 @@ const sparseFile = "sparse"
 func listSparseDisks(b driver.Boot) error {
 	var paths []string
 	for _, d := range b.Disks {
-		isSparse := d.Path != storage.DiskPath(b.Dir.State, d.Name) || b.Program && d.Name == bootspec.LayerDisk
-		if isSparse && !d.ReadOnly && d.Server == "" { // a full disk moves a VM with copies, and a pause would prevent that
+		isLayer := b.Program && d.Name == bootspec.LayerDisk
+		if (isLayer || !isOwnDisk(b, d)) && !d.ReadOnly {
 			paths = append(paths, d.Path)
 		}
 	}
@@ -33,6 +35,12 @@ func listSparseDisks(b driver.Boot) error {
 		return nil
 	}
 	return durable.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
+}
+
+// isOwnDisk reports whether a disk belongs to the VM. With copies, a volume holds it.
+func isOwnDisk(b driver.Boot, d storage.Disk) bool {
+	holdsDisk := func(v *logv1.VolumeConfig) bool { return v.Own && v.Disk == d.Name }
+	return d.Path == storage.DiskPath(b.Dir.State, d.Name) || slices.ContainsFunc(b.Assignment.GetVolumes(), holdsDisk)
 }
 
 // measureSparseDisks returns how many bytes the disks of sparseFile use on the host.

@@ -5,19 +5,22 @@ import (
 	"path/filepath"
 	"testing"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// A pause would keep the VM on the full host, although another host has its data.
-func TestGrowingDiskWithCopiesDoesNotPauseItsVM(t *testing.T) {
+// An own disk has reserved its whole size, also if a volume with copies holds it.
+func TestVolumesWithAndWithoutCopiesAreGuarded(t *testing.T) {
 	b := driver.Boot{Dir: driver.Dir{Run: t.TempDir()}, Disks: []storage.Disk{
 		{Name: "plain", Path: "/volumes/plain"}, {Name: "copied", Path: "/volumes/copied", Server: "copied"},
+		{Name: "own", Path: "/volumes/own", Server: "own"},
 	}}
+	b.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Disk: "own", Own: true}}}
 	if err := listSparseDisks(b); err != nil {
 		t.Fatal(err)
 	}
-	if list, err := os.ReadFile(filepath.Join(b.Dir.Run, sparseFile)); string(list) != "/volumes/plain" {
+	if list, err := os.ReadFile(filepath.Join(b.Dir.Run, sparseFile)); string(list) != "/volumes/plain\x00/volumes/copied" {
 		t.Errorf("the guarded disks are %q: %v", list, err)
 	}
 }

@@ -49,6 +49,10 @@ type status struct {
 	// Error is why a session has ended, or why a receiver can't write its copy.
 	Error      string `json:"error,omitempty"`
 	DiskFailed bool   `json:"diskFailed,omitempty"`
+	// IsHung is set while an operation of the disk does not return. IsFull is set while a write waits for space, and
+	// after a session has failed without it.
+	IsHung bool `json:"hung,omitempty"`
+	IsFull bool `json:"full,omitempty"`
 }
 
 // sanitize bounds an untrusted status. Only a session can propose.

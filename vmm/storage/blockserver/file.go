@@ -52,6 +52,7 @@ func openCopy(files []*os.File, onLabel func()) (*copyFile, *logv1.CopyLabel, er
 }
 
 func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	if at, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA); err == unix.ENXIO || err == nil && uint64(at) >= offset+length {
 		return nil, nil
 	}
@@ -60,6 +61,7 @@ func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
 }
 
 func (f *copyFile) readAt(data []byte, offset uint64) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	_, err := f.disk.ReadAt(data, int64(offset))
 	return diskError(err)
 }
@@ -71,6 +73,7 @@ func (f *copyFile) readCached(data []byte, offset uint64) bool {
 }
 
 func (f *copyFile) Write(offset, length uint64, data []byte) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	if data != nil || length == 0 {
 		_, err := f.disk.WriteAt(data, int64(offset))
 		return diskError(err)
@@ -93,6 +96,7 @@ func (f *copyFile) Sync() error { return syncFile(f.disk) }
 // syncFile makes a file durable. After a failure, Linux marks the unwritten pages as clean, and a later comparison
 // would take them for the content of the disk. So they are dropped.
 func syncFile(f *os.File) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	err := unix.Fdatasync(int(f.Fd()))
 	if err != nil {
 		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // fails only for pipes
@@ -101,6 +105,7 @@ func syncFile(f *os.File) error {
 }
 
 func (f *copyFile) DropCache(offset, length uint64) {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	_ = unix.Fadvise(f.fd, int64(offset), int64(length), unix.FADV_DONTNEED) // fails only for pipes
 }
 
@@ -111,6 +116,7 @@ func (f *copyFile) Size() (uint64, error) {
 }
 
 func (f *copyFile) Grow(size uint64) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	if limit := f.maxSize.Load(); size > limit {
 		return fmt.Errorf("the writer has %d bytes, and the volume only %d", size, limit)
 	}
@@ -121,6 +127,7 @@ func (f *copyFile) Grow(size uint64) error {
 }
 
 func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	// A new label would hide that somebody has put an earlier state of the files back.
 	if _, number, err := readSlots(f.label); err == nil && number < f.labelNumber {
 		return diskError(errors.New("the label has gone back in time"))

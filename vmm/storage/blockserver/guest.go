@@ -6,8 +6,6 @@ import (
 	"net"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/blixard/blixard/vmm/storage/nbd"
 )
 
@@ -104,7 +102,7 @@ func (s *session) serveRequests(d device) error {
 				d.Reply(q, s.resultOf(err), data)
 			})
 		default:
-			if result := s.resultOf(s.write(q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
+			if result := s.resultOf(s.writeFor(d, q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
 				d.Reply(q, result, nil)
 				break
 			}
@@ -181,8 +179,9 @@ func (s *session) flush() <-chan struct{} {
 }
 
 // failIfMovable ends the session after an error of the local disk, if the VM can continue on another copy.
+// A full disk has not failed, and the other copy may be as full.
 func (s *session) failIfMovable(err error) {
-	if err != nil && s.writer.HasOtherCopy() {
+	if err != nil && !isFull(err) && s.writer.HasOtherCopy() {
 		s.writer.Fail(err)
 	}
 }
@@ -193,7 +192,8 @@ func (s *session) resultOf(err error) nbd.Errno {
 		return nbd.OK
 	}
 	s.with(func() { s.failIfMovable(err) })
-	if s.awaitOpen(); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+	s.awaitOpen()
+	if isFull(err) {
 		return nbd.ENOSPC // QEMU pauses the guest
 	}
 	return nbd.EIO

@@ -109,6 +109,7 @@ func run(o options) error {
 			}
 		}
 	}()
+	go p.watchDisk(&diskWatchdog)
 	time.AfterFunc(firstDaemonTimeout, p.checkDaemons)
 	for {
 		select {
@@ -251,6 +252,11 @@ func (p *process) runCommand(cmd command, files []*os.File) {
 
 // fail reports an error, and makes the process exit.
 func (p *process) fail(err error) {
-	p.report(func(s *status) { s.Ended, s.Error, s.DiskFailed = true, err.Error(), errors.Is(err, errDisk) })
+	p.report(func(s *status) {
+		s.Ended = true
+		s.Error = err.Error()
+		s.DiskFailed = errors.Is(err, errDisk)
+		s.IsFull = isFull(err)
+	})
 	p.end(err)
 }

@@ -46,6 +46,7 @@ func openSaved(path string) (*os.File, error) {
 }
 
 func (f *copyFile) Save(offset, length uint64, data []byte) error {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	if f.saved == nil {
 		return diskError(errors.New("there is no file in which to save the version that would be overwritten"))
 	}

@@ -74,6 +74,7 @@ const failureTime = 2 * time.Minute
 type failure struct {
 	message string
 	until   time.Time
+	isFull  bool
 }
 
 // Supervisor keeps the block servers of a host running, and connects them with the cluster.

@@ -189,7 +189,7 @@ func (w *worker) accept(st status) {
 	st.sanitize(w.want.isMirror())
 	w.change(func() {
 		if st.DiskFailed && !w.status.DiskFailed && !w.want.isMirror() {
-			w.s.failures[w.want.Volume] = failure{st.Error, time.Now().Add(failureTime)}
+			w.s.failures[w.want.Volume] = failure{message: st.Error, until: time.Now().Add(failureTime), isFull: st.IsFull}
 		}
 		if st.Error != "" && st.Error != w.status.Error {
 			w.s.cfg.Log.Warn("a block server reports an error", "volume", w.want.Volume, "err", st.Error)
@@ -225,6 +225,7 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 		c.Close()
 		for range statuses {
 		}
+		w.change(w.endStall)
 		w.change(func() { w.control, w.status.Change, w.status.Progress = nil, nil, nil })
 	}()
 	var (

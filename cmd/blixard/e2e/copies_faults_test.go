@@ -39,6 +39,9 @@ var copyFaults = map[string]func(*database){
 	},
 	"full-writer":   func(d *database) { d.fillDisk(d.writer) },
 	"full-copy":     func(d *database) { d.fillDisk(d.mirror) },
+	"full-both":     (*database).fillBothDisks,
+	"hang-writer":   func(d *database) { d.hangDisk(d.writer) },
+	"hang-copy":     func(d *database) { d.hangDisk(d.mirror) },
 	"move-to-copy":  func(d *database) { d.moveLive(d.mirror) },
 	"move-to-third": func(d *database) { d.moveLive(d.third) },
 }
@@ -297,10 +300,12 @@ func (d *database) checkCommits() int {
 	return len(confirmed)
 }
 
+const insertBallast = "insert into ballast select repeat(md5(g::text), 60) from generate_series(1, 2500) g; checkpoint"
+
 // addBallast writes about 10 MiB to the volume, partly to new blocks.
 func (d *database) addBallast() {
 	d.t.Helper()
-	d.query("insert into ballast select repeat(md5(g::text), 60) from generate_series(1, 2500) g; checkpoint")
+	d.query(insertBallast)
 }
 
 // cutPower ends the processes of machines, and discards their page caches and run directories.

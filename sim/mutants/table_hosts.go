@@ -439,6 +439,10 @@ var hostBugs = []Mutant{
 		Caught: []string{atRest, quorum},
 	},
 	{
+		Name: "ShrunkVolumeNotLost", What: "a volume with a truncated file is not shown as lost",
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { c.Mix.VolumeGone = 0.4 },
+	},
+	{
 		Name: "StaysAtTakenPort", What: "a VM that can't start is not tried on another host",
 		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Contended(c); c.Hosts, c.Mix.PortTaken = 6, 0.2 },
 	},

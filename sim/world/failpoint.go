@@ -45,7 +45,7 @@ var FailpointNames = slices.Concat([]string{
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
 	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
-	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
+	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 }, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {

@@ -23,8 +23,8 @@ import (
 // it.
 //
 // The adapter may be slow, run out of space (VolumeFull), or crash around each change. The file of a
-// closed volume may vanish (VolumeGone) and return (VolumeBack). An upload may never end
-// (ImportBreaks). As in production, the adapter never:
+// closed volume may vanish (VolumeGone), possibly leaving a truncated file (VolumeShrinks), and return
+// (VolumeBack). An upload may never end (ImportBreaks). As in production, the adapter never:
 //   - creates a volume a second time;
 //   - changes an open volume;
 //   - gives a volume to two VMs if one of them writes.
@@ -36,6 +36,7 @@ type Volume struct {
 	Copy          uint64 // the migration that created this copy
 	Arriving      bool   // the copy may be incomplete
 	Data, durable uint64
+	shrunkOn      *Machine // of a vanished volume: the machine that has a truncated file in its place, or nil
 
 	IsOfEarlierNode bool // the machine had the volume when it lost its database
 
@@ -200,6 +201,7 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 	if away := w.VanishedVolumes[o.Uid]; away != nil {
 		if _, back := w.DrawFailpoint("VolumeBack", m.Place(), 0.2, 0, 0); back {
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is back")
+			away.shrunkOn = nil
 			m.Volumes[o.Uid] = away
 			delete(w.VanishedVolumes, o.Uid)
 			m.Daemon.ScheduleReconcile(int64(30 * time.Second))
@@ -210,7 +212,27 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 			w.VanishedVolumes[o.Uid] = v
 			Emit(w, VolumeVanished{o.Uid})
 			delete(m.Volumes, o.Uid)
+
+			if _, shrinks := w.DrawFailpoint("VolumeShrinks", m.Place(), 0.5, 0, 0); shrinks {
+				w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") has a truncated file")
+				v.shrunkOn = m
+			}
 		}
+	}
+}
+
+// describeShrunk returns the report of the truncated file that a machine has for an order, or nil.
+func (m *Machine) describeShrunk(o *logv1.VolumeOrder) *logv1.VolumeReport {
+	lost := m.w.VanishedVolumes[o.Uid]
+	if lost == nil || lost.shrunkOn != m {
+		return nil
+	}
+	if o.Remove || m.Volumes[o.Uid] != nil { // the file was left behind
+		return nil
+	}
+	return &logv1.VolumeReport{
+		Uid: o.Uid, Name: o.Name, Format: o.Format, Copy: lost.Copy,
+		Error: "the file is smaller than it was", Fault: logv1.FileFault_FILE_FAULT_SHRUNK,
 	}
 }
 
@@ -229,7 +251,9 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 		m.w.Replicator.Describe(m, inv.Volumes[len(inv.Volumes)-1])
 	}
 	for _, o := range a.Volumes {
-		if m.Volumes[o.Uid] == nil && failed[o.Uid] != "" {
+		if shrunk := m.describeShrunk(o); shrunk != nil {
+			inv.Volumes = append(inv.Volumes, shrunk)
+		} else if m.Volumes[o.Uid] == nil && failed[o.Uid] != "" {
 			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: failed[o.Uid]})
 		}
 	}

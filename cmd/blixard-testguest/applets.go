@@ -17,7 +17,7 @@ import (
 )
 
 // applets are the only programs of the test guest. They are enough to test the input, output, exit
-// code and timeout of an exec.
+// code and timeout of an exec, and to use a raw disk.
 var applets = map[string]func(args []string) error{
 	"cat":   runCat,
 	"date":  func([]string) error { fmt.Println(time.Now().UTC().Format(time.RFC3339Nano)); return nil },
@@ -25,7 +25,9 @@ var applets = map[string]func(args []string) error{
 	"echo":  func(args []string) error { fmt.Println(strings.Join(args, " ")); return nil },
 	"env":   func([]string) error { fmt.Println(strings.Join(os.Environ(), "\n")); return nil },
 	"false": func([]string) error { return errQuiet },
+	"get":   runGet,
 	"ls":    runLs,
+	"put":   runPut,
 	"sleep": runSleep,
 	"true":  func([]string) error { return nil },
 	"uname": runUname,

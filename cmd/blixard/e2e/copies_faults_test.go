@@ -44,6 +44,19 @@ var copyFaults = map[string]func(*database){
 	"hang-copy":     func(d *database) { d.hangDisk(d.mirror) },
 	"move-to-copy":  func(d *database) { d.moveLive(d.mirror) },
 	"move-to-third": func(d *database) { d.moveLive(d.third) },
+
+	"truncate-writer":   (*database).truncateWriter,
+	"truncate-copy":     (*database).truncateMirror,
+	"put-back-writer":   func(d *database) { d.goBackInTime(d.writer) },
+	"put-back-copy":     func(d *database) { d.goBackInTime(d.mirror) },
+	"rot-writer":        func(d *database) { d.rot(d.writer, d.mirror) },
+	"rot-copy":          func(d *database) { d.rot(d.mirror, d.writer) },
+	"unreadable-writer": func(d *database) { d.onSecondDisk(mountBtrfs, asWriter, d.healBadBlock) },
+	"unreadable-copy":   func(d *database) { d.onSecondDisk(mountBtrfs, asMirror, d.healBadBlock) },
+	"slow-disk-writer":  func(d *database) { d.onSecondDisk(mountSlowDisk, asWriter, d.writeToSlowDisk) },
+	"slow-disk-copy":    func(d *database) { d.onSecondDisk(mountSlowDisk, asMirror, d.writeToSlowDisk) },
+	"slow-link-writer":  func(d *database) { d.writeOverSlowLink(d.writer) },
+	"slow-link-copy":    func(d *database) { d.writeOverSlowLink(d.mirror) },
 }
 
 // TestCopiesKeepCommitsThroughFaults is 'scripts/test-slow copies'. A client on each host commits numbered rows.

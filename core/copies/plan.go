@@ -391,19 +391,34 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		switch m := c.Mirror; {
 		case m == nil || v.Replication.RecoverFrom == c.NodeId:
 		case staysInSet(m) && v.Replication.RepairFrom != 0: // the repair may need it
-		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v),
+		case s.isRetired(m) && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v),
 			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
-			if len(m.Differences) > 0 { // the mirror may have the only good version
-				e.addEvent("CopyRemoved", c.NodeId, text.CopyKept)
-				e.forget(c.NodeId)
-				continue
-			}
-			e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
-			e.remove(c)
+			e.giveUpMirror(c)
 		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
 			m.Retiring = !m.Retiring
 			e.Reorder()
 			e.verifyBeforeRetiring(m)
 		}
+	}
+}
+
+// isRetired reports whether a retiring mirror has left the set, and its last verification has ended or never will.
+func (s Site) isRetired(m *logv1.Mirror) bool {
+	return m.Retiring && !m.InSync && (m.Verification == nil || s.isAbsentTooLong(m))
+}
+
+// giveUpMirror deletes a mirror that is not needed, or leaves its file behind if that may have the only good version of a region.
+func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
+	m := c.Mirror
+	switch {
+	case len(m.Differences) > 0:
+		e.addEvent("CopyRemoved", c.NodeId, text.CopyKept)
+		e.forget(c.NodeId)
+	case m.Verification != nil && !responds(e.site.Node(c.NodeId)):
+		e.addEvent("CopyRemoved", c.NodeId, text.CopyKeptUnverified)
+		e.forget(c.NodeId)
+	default:
+		e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
+		e.remove(c)
 	}
 }

@@ -128,10 +128,17 @@ func (e *Edit) drop(c *logv1.VolumeCopy) {
 	}
 }
 
-// leaveSet takes a mirror out of the set, which ends its verification.
+// leaveSet takes a mirror out of the set, which ends its verification. A retiring mirror must not be deleted
+// unverified, so its verification waits until it has joined again.
 func (e *Edit) leaveSet(c *logv1.VolumeCopy) {
-	c.Mirror.InSync = false
-	clearVerification(c.Mirror)
+	m := c.Mirror
+	unfinished := m.Verification
+
+	m.InSync = false
+	clearVerification(m)
+	if m.Retiring && m.Fault != shrunk {
+		m.Verification = unfinished
+	}
 	e.Reorder()
 }
 

@@ -167,6 +167,9 @@ func (e *Edit) startDueVerifications() {
 // verifyBeforeRetiring compares a retiring mirror once more, because it may have the only good version of a region.
 // The writer is told to drop the mirror only afterwards.
 func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
+	if !m.Retiring && !m.InSync { // see leaveSet
+		clearVerification(m)
+	}
 	if m.Retiring && m.InSync && m.Verification == nil {
 		e.startVerification(m, nil, reportOnly)
 	}

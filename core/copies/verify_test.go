@@ -3,6 +3,7 @@ package copies
 import (
 	"math"
 	"testing"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -101,6 +102,46 @@ func TestMirrorIsVerifiedBeforeItIsRetired(t *testing.T) {
 			s.plan()
 			s.want("retiring", s.peer(cat).Retiring, true)
 			s.want("verification", s.peer(cat).Verification, nil)
+		},
+	})
+}
+
+// Seed 48 of the profile "disks": a Drop cancelled the verification, and the only good version of a block was deleted.
+func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
+	retireAndDrop := func(s *scene) {
+		s.enter(func(e *Edit) { e.SetWanted(2) })
+		s.propose(s.proposal(proposesDrop, cat))
+		if s.mirror(cat) == nil {
+			s.t.Fatal("the mirror is removed")
+		}
+	}
+	waitTooLong := func(s *scene) {
+		s.plan()
+		s.site.Now += uint64(time.Hour)
+		s.plan()
+	}
+
+	runScenes(t, map[string]func(*scene){
+		"it catches up, and is verified": func(s *scene) {
+			retireAndDrop(s)
+			s.want("retiring in the order", s.peer(cat).Retiring, false)
+
+			s.propose(s.proposal(proposesAdd, cat))
+			s.finishVerification(cat)
+			s.propose(s.proposal(proposesDrop, cat))
+			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+		},
+		"a host that stays away keeps the file": func(s *scene) {
+			retireAndDrop(s)
+			s.nodes[cat].Host.Suspect = true
+			waitTooLong(s)
+			s.want("record", On(s.volume, cat), nil)
+		},
+		"a mirror that keeps failing is deleted": func(s *scene) {
+			retireAndDrop(s)
+			s.reportCondition(cat, tooSlow)
+			waitTooLong(s)
+			s.want("removing", On(s.volume, cat).GetRemoving(), true)
 		},
 	})
 }

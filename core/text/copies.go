@@ -115,8 +115,10 @@ var (
 	CopyDiffers       = define("CopyDiffers",
 		"the copy of %[1]s on %[2]s differs from the writer on %[3]s within %[4]s KiB; "+
 			"'blixard volume repair %[1]s --from HOST' keeps the version of one host", "")
-	CopyFilled   = define("CopyFilled", "the blocks of %[1]s that %[2]s could not read have the version of %[3]s now", "")
-	CopyKept     = define("CopyKept", "the copy of %[1]s on %[2]s differs, so it becomes a left-behind disk: 'blixard disk list --left'", "")
+	CopyFilled         = define("CopyFilled", "the blocks of %[1]s that %[2]s could not read have the version of %[3]s now", "")
+	CopyKept           = define("CopyKept", "the copy of %[1]s on %[2]s differs, so it becomes a left-behind disk: 'blixard disk list --left'", "")
+	CopyKeptUnverified = define("CopyKeptUnverified",
+		"the copy of %[1]s on %[2]s could not be verified, so it becomes a left-behind disk: 'blixard disk list --left'", "")
 	CopyRepaired = define("CopyRepaired",
 		"the copy of %[1]s on %[2]s has the version of %[3]s now; the regions that were overwritten are saved on %[2]s: 'blixard disk list --left'", "")
 	CopyNoLongerDiffers = define("CopyNoLongerDiffers", "the copy of %[1]s on %[2]s does not differ from the writer any more", "")

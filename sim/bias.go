@@ -399,6 +399,33 @@ func Copies(c *Config) {
 	}
 }
 
+// Disks is like Copies, with disks that shrink, go back in time, rot, have bad blocks and are slow, and with hosts that
+// are cloned. Users verify and repair their volumes.
+func Disks(c *Config) {
+	Copies(c)
+	m, r := c.Mix, chance.Stream(c.Seed, "misbehaving disks")
+	m.HasColdSectors = true
+	m.Maintenance = chance.Pick(r, 0, 0.1, 0.3)
+	m.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a session that lasts
+	m.Every = time.Duration(2+r.IntN(5)) * time.Second
+	m.Drill = chance.Pick(r, drill.Rot, drill.BadBlock, drill.Laggard, "failover")
+	if r.IntN(2) == 0 { // otherwise few files last
+		m.CopyFails = 0
+	}
+	if r.IntN(2) == 0 {
+		m.VerifiesOften = true
+		c.Settings.VerifyIntervalMs = chance.Pick[uint32](r, 10_000, 40_000)
+	}
+
+	// Only machines without a vote are cloned.
+	if c.Servers == 1 {
+		c.Hosts = 3
+	}
+	for _, name := range []string{"CopyShrinks", "CopyGoesBack", "CopyRots", "BadBlock", "CopySlow", "CopyHostile", "Clone"} {
+		m.Weights[name] = chance.Pick(r, 0, 3, 10)
+	}
+}
+
 // shimCrashes crashes a shim once at each crash point.
 func shimCrashes(c *Config) {
 	var names []string

@@ -91,6 +91,9 @@ type Mix struct {
 	Again bool
 	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
 	Quorum uint64
+	// VerifiesOften is set if the cluster is founded with a short verify interval. A user ends that after the faults, so
+	// that the cluster comes to rest.
+	VerifiesOften bool
 	// Drill, if set, names the drill that ends the run: see package sim/drill.
 	Drill string
 }

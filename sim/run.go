@@ -2,6 +2,7 @@ package sim
 
 import (
 	"runtime/debug"
+	"time"
 
 	"github.com/blixard/blixard/core/retention"
 	"github.com/blixard/blixard/sim/chance"
@@ -83,6 +84,9 @@ func (s *Simulation) Run() {
 	}
 	if s.Faults.Heal(); mix.Disaster != 0 {
 		s.runRestores()
+	}
+	if mix.VerifiesOften {
+		s.Clients.SetVerifyInterval(7 * 24 * time.Hour)
 	}
 	s.Checkers.CheckEnd()
 	if mix.Drill != "" && !s.IsOver() {

@@ -22,7 +22,7 @@ var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
 	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile, "lean": leanProfile,
-	"limited": limitedProfile, "resuming": resumingProfile,
+	"limited": limitedProfile, "resuming": resumingProfile, "disks": disksProfile,
 }
 
 const standardProfile = "swarm"
@@ -186,6 +186,14 @@ func copiesProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "copies"
 	Copies(&c)
+	return c
+}
+
+// disksProfile is a swarm in which the disks under the copies of volumes misbehave.
+func disksProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "disks"
+	Disks(&c)
 	return c
 }
 

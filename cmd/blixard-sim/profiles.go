@@ -8,7 +8,7 @@ import (
 
 // focusedProfiles share one half of the seeds equally. Each reaches states that are rare in the general profiles:
 // a bug that lost synced writes survived 400 general seeds, and only four of "copies".
-var focusedProfiles = []string{"copies", "deploys", "resuming", "voting"}
+var focusedProfiles = []string{"copies", "deploys", "disks", "resuming", "voting"}
 
 // generalProfiles share the other half, with one share for each entry.
 var generalProfiles = []string{"base", "swarm", "swarm", "swarm"}

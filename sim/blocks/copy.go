@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/replica"
@@ -26,9 +27,12 @@ type Copy struct {
 	Error error
 	// Saved has the versions that the copy has lost, the oldest first.
 	Saved []SavedSector
+	// Delay is the time that a slow disk takes for each message of a stream, and for each sync of a session.
+	Delay time.Duration
 
-	file     file
-	receiver *replica.Receiver // nil: none runs
+	file      file
+	receiver  *replica.Receiver // nil: none runs
+	busyUntil int64             // the disk takes the next message at this time
 }
 
 // NewCopy returns a copy with durable content.
@@ -60,21 +64,21 @@ func (c *Copy) Replace(content Content) {
 	c.file.durableSectors = c.file.sectors
 	c.Label = replica.MarkChanged(c.Label, c.config())
 
-	for i := 0; c.Ledger.current != nil && i < MaxSectors; i++ {
-		c.Ledger.current.values[i] = append(c.Ledger.current.values[i], content[i])
+	for sector, value := range content {
+		c.Ledger.Permit(sector, value)
 	}
 	c.Ledger.OnChange()
 }
 
 func (c *Copy) config() replica.Config {
 	sized := config
-	sized.Size = uint64(c.file.sectors * sectorBytes)
+	sized.Size = uint64(c.file.sectors * SectorBytes)
 	return sized
 }
 
 // Fault returns the result of replica.Fault for the copy and its order.
 func (c *Copy) Fault() (logv1.FileFault, error) {
-	return replica.Fault(c.Label, c.Order, uint64(c.file.sectors*sectorBytes))
+	return replica.Fault(c.Label, c.Order, uint64(c.file.sectors*SectorBytes))
 }
 
 // Update passes an order. An older one than Order is ignored.
@@ -110,6 +114,14 @@ func (c *Copy) StopDaemon() {
 	}
 }
 
+// KillBlockServers ends the receiver and the session.
+func (c *Copy) KillBlockServers() {
+	c.receiver = nil
+	if c.Session != nil {
+		c.Session.Kill()
+	}
+}
+
 // PowerOff ends the block servers, and loses the cache.
 func (c *Copy) PowerOff() {
 	if c.StopDaemon(); c.Session != nil {
@@ -133,6 +145,9 @@ func (c *Copy) accept(s *stream) bool {
 	s.accepted, s.label, err = c.receiver.Accept(s.epoch, s.session.size)
 	if err == nil && !logv1.Equal(s.label, c.Label) {
 		panic("blocks: the receiver's label is not the stored one")
+	}
+	if err == nil {
+		c.Ledger.witness().StreamAccepted(c)
 	}
 	c.recordResult(err, false)
 	return err == nil

@@ -23,8 +23,10 @@ func (c *Copy) Rot(sector int) {
 	c.file.setDurably(sector, rottenBit|c.Ledger.lastValue)
 }
 
-// MakeUnreadable lets each read of a sector fail, until the sector is written.
-func (c *Copy) MakeUnreadable(sector int) { c.file.isUnreadable[sector] = true }
+// SetUnreadable lets each read of a sector fail until the sector is written, or succeed again.
+func (c *Copy) SetUnreadable(sector int, isUnreadable bool) {
+	c.file.isUnreadable[sector] = isUnreadable
+}
 
 // IsUnreadable reports whether a read of a sector fails.
 func (c *Copy) IsUnreadable(sector int) bool { return c.file.isUnreadable[sector] }
@@ -53,10 +55,7 @@ func (c *Copy) TakeImage() Image {
 
 // PutBack ends the block servers of the copy, and durably replaces its directory with an image.
 func (c *Copy) PutBack(image Image) {
-	c.receiver = nil
-	if c.Session != nil {
-		c.Session.Kill()
-	}
+	c.KillBlockServers()
 
 	c.Label = image.Label
 	for i, value := range image.Content {
@@ -64,6 +63,15 @@ func (c *Copy) PutBack(image Image) {
 	}
 	c.file.sectors = image.sectors
 	c.file.durableSectors = image.sectors
+}
+
+// CloneTo returns a copy on another host, with the key and the present directory of c.
+func (c *Copy) CloneTo(host Host) *Copy {
+	clone := NewCopy(host, c.Ledger, c.Label, c.file.sectors, c.Content())
+	clone.Key = c.Key
+	clone.Sectors = c.Sectors
+	clone.Saved = slices.Clone(c.Saved)
+	return clone
 }
 
 // SavedSector is a version that a copy has lost to another copy.

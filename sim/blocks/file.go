@@ -3,6 +3,7 @@ package blocks
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -13,7 +14,8 @@ import (
 // MaxSectors is the size of the largest file.
 const MaxSectors = 12
 
-const sectorBytes = 4
+// SectorBytes is the size of a sector, and of its value.
+const SectorBytes = 4
 
 // Content is the value of each sector. Sectors beyond the end of a file are zero.
 type Content [MaxSectors]uint32
@@ -61,6 +63,8 @@ func (h *history) forgetBefore(p position) {
 var (
 	ErrFull = errors.New("no space left on device")
 	ErrIO   = errors.New("input/output error")
+	// ErrUnreadable is the ErrIO of a sector that Copy.SetUnreadable has struck.
+	ErrUnreadable = fmt.Errorf("%w: a sector is unreadable", ErrIO)
 )
 
 // file implements replica.Mirror. The first value of each sector is durable, and the others are in the cache.
@@ -70,9 +74,10 @@ type file struct {
 	sectors, durableSectors int
 	isUnreadable            [MaxSectors]bool
 	isGuestWriting          bool
+	sender                  *Copy // the writer whose message is being handled, or nil
 }
 
-func (f *file) Size() (uint64, error) { return uint64(f.sectors * sectorBytes), nil }
+func (f *file) Size() (uint64, error) { return uint64(f.sectors * SectorBytes), nil }
 
 func (f *file) DropCache(offset, length uint64) { f.checkRange(offset, length) }
 
@@ -94,14 +99,14 @@ func valueAt(data []byte, sector int) uint32 {
 	if data == nil {
 		return 0
 	}
-	return binary.LittleEndian.Uint32(data[sector*sectorBytes:])
+	return binary.LittleEndian.Uint32(data[sector*SectorBytes:])
 }
 
 func (f *file) checkRange(offset, length uint64) (first, end int) {
-	if size := uint64(f.sectors * sectorBytes); offset > size || length > size-offset {
+	if size := uint64(f.sectors * SectorBytes); offset > size || length > size-offset {
 		panic("blocks: a range is outside the file")
 	}
-	return int(offset / sectorBytes), int((offset + length) / sectorBytes)
+	return int(offset / SectorBytes), int((offset + length) / SectorBytes)
 }
 
 func (f *file) fails(name string) bool {
@@ -111,8 +116,11 @@ func (f *file) fails(name string) bool {
 
 func (f *file) Read(offset, length uint64) (data []byte, err error) {
 	first, end := f.checkRange(offset, length)
-	if f.fails("CopyFails") || slices.Contains(f.isUnreadable[first:end], true) {
+	if f.fails("CopyFails") {
 		return nil, ErrIO
+	}
+	if slices.Contains(f.isUnreadable[first:end], true) {
+		return nil, ErrUnreadable
 	}
 	content := f.newest()
 	if slices.Max(append(content[first:end:end], 0)) == 0 && f.owner.Host.Random().IntN(2) == 0 {
@@ -129,8 +137,9 @@ func (f *file) Write(offset, length uint64, data []byte) (err error) {
 	}
 	for i := first; i < end; i++ {
 		value := valueAt(data, i-first)
-		if onOverwrite := f.owner.Ledger.OnOverwrite; onOverwrite != nil && !f.isGuestWriting {
-			onOverwrite(f.owner, i, value)
+		old := f.values[i][len(f.values[i])-1]
+		if value != old && !f.isGuestWriting {
+			f.owner.Ledger.witness().Overwriting(Overwrite{Target: f.owner, Source: f.sender, Sector: i, Old: old, New: value})
 		}
 		f.values[i] = append(f.values[i], value)
 		f.isUnreadable[i] = false
@@ -176,10 +185,10 @@ func (f *file) loseCache() {
 }
 
 func (f *file) Grow(size uint64) error {
-	if size > uint64(max(f.owner.Sectors, f.sectors)*sectorBytes) {
+	if size > uint64(max(f.owner.Sectors, f.sectors)*SectorBytes) {
 		return errors.New("the stream is larger than the volume")
 	}
-	f.sectors = max(f.sectors, int(size/sectorBytes))
+	f.sectors = max(f.sectors, int(size/SectorBytes))
 	return nil
 }
 

@@ -14,8 +14,8 @@ type Ledger struct {
 	OnChange func()
 	// OnLoss reports that a session has opened without acknowledged data, or has acknowledged lost data.
 	OnLoss func(text string)
-	// OnOverwrite precedes each write to a sector that is not the guest's own, on the writer's host. It may be nil.
-	OnOverwrite func(c *Copy, sector int, next uint32)
+	// Witness may be nil.
+	Witness Witness
 	// ColdSectors is the number of sectors at the start of the volume that no guest writes, if the volume has more.
 	ColdSectors int
 
@@ -34,6 +34,13 @@ type view struct {
 
 // Reset accepts the loss of all data up to an epoch. The first session with a later one may open with any content.
 func (l *Ledger) Reset(epoch *logv1.Incarnation) { l.current, l.abandoned = nil, epoch }
+
+// Permit lets guests find a value in a sector, as if it had been written and not acknowledged.
+func (l *Ledger) Permit(sector int, value uint32) {
+	if l.current != nil {
+		l.current.values[sector] = append(l.current.values[sector], value)
+	}
+}
 
 // Lacks describes a value that a copy has, or could have after a power cut, and that a guest must not find.
 // The result is "" without such a value.

@@ -227,11 +227,11 @@ func (h *host) verify() {
 	}
 }
 
-func (h *host) breakSector() { h.copy.MakeUnreadable(h.rand.IntN(h.copy.FileSectors())) }
+func (h *host) breakSector() { h.copy.SetUnreadable(h.rand.IntN(h.copy.FileSectors()), true) }
 
 // shrink and goBack hit only mirrors, because the model has no rule for a lost writer. It promotes no damaged copy either.
 func (h *host) shrink() {
-	known := min(h.copy.FileSectors(), int(h.copy.Label.SizeBytes/sectorBytes))
+	known := min(h.copy.FileSectors(), int(h.copy.Label.SizeBytes/SectorBytes))
 	if h != h.writer && h.copy.Session == nil && known > 0 {
 		h.isDamaged = true
 		h.copy.Shrink(h.rand.IntN(known))

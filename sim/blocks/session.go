@@ -1,6 +1,7 @@
 package blocks
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,17 +16,20 @@ import (
 // RegionSectors is the size of a region of the activity log.
 const RegionSectors = 4
 
+// maxWriteSectors is the size of the largest write of a guest.
+const maxWriteSectors = 3
+
 // config has limits that files of a few sectors reach.
 var config = replica.Config{
-	Block:         sectorBytes,
-	Chunk:         2 * sectorBytes,
-	Region:        RegionSectors * sectorBytes,
+	Block:         SectorBytes,
+	Chunk:         2 * SectorBytes,
+	Region:        RegionSectors * SectorBytes,
 	Run:           2,
 	Window:        2,
 	Backlog:       400,
 	MinUnsynced:   600,
 	MaxUnsynced:   2400,
-	MaxReconciled: 2 * RegionSectors * sectorBytes,
+	MaxReconciled: 2 * RegionSectors * SectorBytes,
 }
 
 // ErrKilled is the end of a session whose process was killed.
@@ -46,19 +50,21 @@ type Session struct {
 	Flushes      int
 	WaitingSince int64
 
-	copy     *Copy
-	writer   *replica.Writer
-	key      []byte
-	size     uint64
-	onEnd    func(error)
-	proposal *logv1.SetChange
-	streams  []*stream
-	view     *view
-	written  position   // of the last successful write to each sector
-	flushes  []position // unanswered
-	syncedAt int64      // when the last sync ends
-	nextDial int64
-	ticking  bool
+	copy      *Copy
+	writer    *replica.Writer
+	key       []byte
+	size      uint64
+	onEnd     func(error)
+	proposal  *logv1.SetChange
+	streams   []*stream
+	view      *view
+	written   position   // of the last successful write to each sector
+	flushes   []position // unanswered
+	flushedAt []int64    // when each of those was requested
+	blockedAt int64      // since when the writer takes no writes; 0: it does
+	syncedAt  int64      // when the last sync ends
+	nextDial  int64
+	ticking   bool
 
 	conditions []logv1.CopyCondition // as last reported
 	healed     int                   // also
@@ -74,7 +80,7 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 	if fault, _ := c.Fault(); fault != logv1.FileFault_FILE_FAULT_SHRUNK {
 		c.file.sectors = max(c.file.sectors, c.Sectors)
 	}
-	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * sectorBytes), onEnd: onEnd}
+	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * SectorBytes), onEnd: onEnd}
 	sized := c.config()
 	sized.HasGuest = guest != nil
 	c.Session, c.receiver = s, nil
@@ -106,6 +112,19 @@ func (s *Session) Drain() bool {
 	return s.written == s.view.forgotten
 }
 
+// Stall returns how long the guest has waited for its oldest flush, or for the permission to write.
+func (s *Session) Stall() time.Duration {
+	now := s.copy.Host.BootTime()
+	since := now
+	if len(s.flushedAt) > 0 {
+		since = s.flushedAt[0]
+	}
+	if s.blockedAt != 0 {
+		since = min(since, s.blockedAt)
+	}
+	return time.Duration(now - since)
+}
+
 // call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
 func (s *Session) call(f func()) {
 	host := s.copy.Host
@@ -126,6 +145,9 @@ func (s *Session) call(f func()) {
 				t.scheduleSend(t.delay())
 			}
 		}
+	}
+	if s.blockedAt != 0 && s.writer.CanWrite(maxWriteSectors*SectorBytes) {
+		s.blockedAt = 0
 	}
 	s.reportChanges()
 	if s.writer.IsBusy() && !s.ticking {
@@ -167,15 +189,17 @@ func (s *Session) work() {
 }
 
 func (s *Session) write() {
-	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/sectorBytes)
+	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/SectorBytes)
 	first := r.IntN(sectors)
 	if sectors > ledger.ColdSectors {
 		first = ledger.ColdSectors + r.IntN(sectors-ledger.ColdSectors)
 	}
-	end, isZero := min(first+1+r.IntN(3), sectors), r.IntN(8) == 0
-	if !s.writer.CanWrite(uint64((end - first) * sectorBytes)) {
+	end, isZero := min(first+1+r.IntN(maxWriteSectors), sectors), r.IntN(8) == 0
+	if !s.writer.CanWrite(uint64((end - first) * SectorBytes)) {
+		s.blockedAt = cmp.Or(s.blockedAt, s.copy.Host.BootTime())
 		return
 	}
+	s.blockedAt = 0
 
 	var data []byte
 	for i := first; i < end; i++ {
@@ -187,7 +211,7 @@ func (s *Session) write() {
 		s.view.values[i] = append(s.view.values[i], value)
 	}
 	s.copy.file.isGuestWriting = true
-	err := s.writer.Write(uint64(first*sectorBytes), uint64((end-first)*sectorBytes), data)
+	err := s.writer.Write(uint64(first*SectorBytes), uint64((end-first)*SectorBytes), data)
 	s.copy.file.isGuestWriting = false
 	if now := s.view.end(); err == nil {
 		copy(s.written[first:end], now[first:end])
@@ -204,10 +228,10 @@ type pendingRead struct {
 
 // read reads a sector. Only an unreadable one has an effect.
 func (s *Session) read() {
-	sector := s.copy.Host.Random().IntN(int(s.size / sectorBytes))
+	sector := s.copy.Host.Random().IntN(int(s.size / SectorBytes))
 	if s.copy.IsUnreadable(sector) {
 		s.reads = append(s.reads, pendingRead{sector, s.copy.Content()[sector]})
-		s.writer.Fetch(uint64(len(s.reads)-1), uint64(sector*sectorBytes), sectorBytes)
+		s.writer.Fetch(uint64(len(s.reads)-1), uint64(sector*SectorBytes), SectorBytes)
 	}
 }
 
@@ -240,6 +264,7 @@ func (s *Session) flush() {
 	}
 	if len(s.flushes) < 3 {
 		s.flushes = append(s.flushes, s.written)
+		s.flushedAt = append(s.flushedAt, s.copy.Host.BootTime())
 		s.writer.Flush(uint64(s.Flushes + len(s.flushes)))
 	}
 }
@@ -265,6 +290,7 @@ func (s *Session) HangUp(id *logv1.CopyID) {
 func (s *Session) Sync(number uint64) {
 	host, p := s.copy.Host, s.copy.file.end()
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
+	slow += s.copy.Delay
 	s.syncedAt = max(s.syncedAt, host.BootTime()) + int64(slow) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
 	host.RunLater(s.syncedAt-host.BootTime(), func() {
 		s.call(func() {
@@ -288,6 +314,7 @@ func (s *Session) Open() {
 	if !s.isRunning() || s.IsOpen {
 		panic("blocks: a session opens twice, or after its end")
 	}
+	s.copy.Ledger.witness().Opening(s.copy)
 	s.IsOpen, s.view = true, s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
 	if s.Guest != nil {
 		s.copy.Host.RunLater(1, s.work)
@@ -299,9 +326,19 @@ func (s *Session) Complete(id uint64) {
 	if s.Flushes++; id != uint64(s.Flushes) || !s.isRunning() {
 		panic("blocks: a flush completes out of order, or after the end of its session")
 	}
-	s.copy.Ledger.acknowledge(s.view, s.flushes[0])
+	s.acknowledge(s.flushes[0])
+	s.flushedAt = s.flushedAt[1:]
 	if s.flushes, s.WaitingSince = s.flushes[1:], s.copy.Host.BootTime(); len(s.flushes) == 0 {
 		s.WaitingSince = 0
+	}
+}
+
+// acknowledge records that the writes up to a position are durable.
+func (s *Session) acknowledge(p position) {
+	before := s.view.forgotten
+	s.copy.Ledger.acknowledge(s.view, p)
+	if s.view.forgotten != before {
+		s.copy.Ledger.witness().Acknowledged(s.copy)
 	}
 }
 
@@ -312,7 +349,8 @@ func (s *Session) End(err error) {
 	}
 	s.copy.Session, s.streams = nil, nil
 	if err == nil && s.IsOpen {
-		s.copy.Ledger.acknowledge(s.view, s.written)
+		s.acknowledge(s.written)
+		s.copy.Ledger.witness().Closed(s.copy)
 	}
 	s.copy.Host.RunLater(1, func() { s.onEnd(err) })
 }

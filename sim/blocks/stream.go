@@ -42,6 +42,14 @@ func (s *stream) delay() int64 {
 	return int64(late) + chance.Uniform(host.Random(), 100*time.Microsecond, 20*time.Millisecond)
 }
 
+// diskTime returns how long the mirror's disk still works on the last message.
+func (s *stream) diskTime() int64 {
+	if s.target == nil {
+		return 0
+	}
+	return max(s.target.busyUntil-s.session.copy.Host.BootTime(), 0)
+}
+
 func (s *stream) scheduleSend(after int64) {
 	if !s.sending {
 		s.sending = true
@@ -66,8 +74,11 @@ func (s *stream) deliverMessages() {
 	case c != nil && !host.Reaches(c.Host):
 		s.scheduleSend(retransmitTime)
 		return
+	case c != nil && host.BootTime() < c.busyUntil:
+		s.scheduleSend(c.busyUntil - host.BootTime())
+		return
 	}
-	defer s.scheduleAnswer(s.delay())
+	defer func() { s.scheduleAnswer(s.diskTime() + s.delay()) }()
 	if _, breaks := host.Draw("BlocksBreak", 0, 0); breaks || c == nil {
 		s.broken = true
 		return
@@ -79,6 +90,10 @@ func (s *stream) deliverMessages() {
 	for n := 1 + host.Random().IntN(4); n > 0 && len(s.messages) > 0 && !s.broken; n-- {
 		s.broken = c.receiver != s.receiver || !s.handle(s.messages[0])
 		s.messages = s.messages[1:]
+		if c.Delay > 0 {
+			c.busyUntil = host.BootTime() + int64(c.Delay)
+			break
+		}
 	}
 	if len(s.messages) > 0 {
 		s.scheduleSend(s.delay())
@@ -92,7 +107,9 @@ func (s *stream) handle(m replica.Message) bool {
 	if garbled && host.Random().IntN(2) == 0 {
 		m = chance.Pick(host.Random(), invalidMessages...)
 	}
+	s.target.file.sender = s.session.copy
 	ack, err := s.accepted.Handle(m)
+	s.target.file.sender = nil
 	if s.target.recordResult(err, m.Kind >= replica.Flush); err != nil {
 		return false
 	}
@@ -108,11 +125,11 @@ var invalidMessages = []replica.Message{
 	{},
 	{Kind: replica.FlushWhole + 1},
 	{Kind: replica.Write, Offset: 1 << 63, Length: 1 << 63},
-	{Kind: replica.Write, Offset: sectorBytes, Length: 1<<64 - sectorBytes},
-	{Kind: replica.Write, Length: (MaxSectors + 1) * sectorBytes},
-	{Kind: replica.Write, Length: sectorBytes, Data: []byte{1}},
-	{Kind: replica.Check, Length: sectorBytes, Data: []byte{1}},
-	{Kind: replica.Replace, Length: sectorBytes, Data: []byte{1}},
+	{Kind: replica.Write, Offset: SectorBytes, Length: 1<<64 - SectorBytes},
+	{Kind: replica.Write, Length: (MaxSectors + 1) * SectorBytes},
+	{Kind: replica.Write, Length: SectorBytes, Data: []byte{1}},
+	{Kind: replica.Check, Length: SectorBytes, Data: []byte{1}},
+	{Kind: replica.Replace, Length: SectorBytes, Data: []byte{1}},
 	{Kind: replica.FlushWhole, Data: []byte{0xff}},
 }
 

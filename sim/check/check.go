@@ -36,8 +36,10 @@ type env struct {
 	access    accessChecker
 	requests  requestsChecker
 	disks     disksChecker
+	scrubs    scrubsChecker
 	volumes   volumesChecker
 	replicas  replicasChecker
+	damage    damageChecker
 	snapshots snapshotsChecker
 	images    imagesChecker
 	specs     specsChecker
@@ -50,9 +52,9 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence", "copies",
-	"delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
+	"damage", "delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"intent", "layers", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
-	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "secrets", "services", "shares", "shims",
+	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares", "shims",
 	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
 	"updates", "volumes", "votes", "watch", "witness",
 }
@@ -68,7 +70,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
-		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
+		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{},

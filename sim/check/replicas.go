@@ -115,10 +115,13 @@ func (w *env) holders(v *logv1.ClusterVolume) []*world.Machine {
 func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	w.checks["replicas"]++
 	for _, id := range currentCopies(v) {
-		if c := w.fileOf(v, id); c != nil && c.Ledger.Lacks(c) != "" && w.ByID(id.NodeId).Volumes[v.Uid].HasSessions && !v.Deleting {
-			w.FailRun(setIsCurrent, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, w.ByID(id.NodeId).Name, c.Ledger.Lacks(c))
-		} else if c != nil && c.Label.Partial && !v.Deleting {
-			w.FailRun(setIsCurrent, "index %d: volume %s on %s is in the set, and its label is partial", w.Newest.Index, v.Name, w.ByID(id.NodeId).Name)
+		c, m := w.fileOf(v, id), w.ByID(id.NodeId)
+		switch {
+		case c == nil, v.Deleting, w.damage.mayLackWrites(c):
+		case m.Volumes[v.Uid].HasSessions && c.Ledger.Lacks(c) != "":
+			w.FailRun(setIsCurrent, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, m.Name, c.Ledger.Lacks(c))
+		case c.Label.Partial:
+			w.FailRun(setIsCurrent, "index %d: volume %s on %s is in the set, and its label is partial", w.Newest.Index, v.Name, m.Name)
 		}
 	}
 	holders, isOutdated := w.holders(v), false
@@ -146,15 +149,25 @@ func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders
 	for subset := 1; subset < 1<<len(holders); subset++ {
 		e := site.Edit(v)
 		e.StartSearch()
+		hasOldLabel := false
 		for i, m := range holders {
 			if file := m.Volumes[v.Uid]; subset>>i&1 != 0 {
+				hasOldLabel = hasOldLabel || w.damage.hasGoneBack(file.Blocks)
 				e.Find(m.ID, &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, SizeMib: file.MiB, Replication: file.Blocks.Report()})
 			}
 		}
+		if hasOldLabel { // a restored cluster has only the labels
+			continue
+		}
+
 		noHosts := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
 		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
 		for _, id := range currentCopies(found) {
-			if c := w.fileOf(v, id); found.Replication.Key != nil && c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
+			c := w.fileOf(v, id)
+			if w.damage.mayLackWrites(c) { // a shrunk file does not open
+				continue
+			}
+			if found.Replication.Key != nil && c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
 				w.FailRun(restoresNewer, "volume %s on node %d would be chosen among %v: %s", v.Name, id.NodeId, e.Volume.Replication.Found, c.Ledger.Lacks(c))
 			}
 		}
@@ -197,12 +210,16 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 		w.FailRun(startsInSet, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
 	}
 	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0 || was.Replication.GetSearching()
+	keepsOutdatedWriter := from != 0 && from == was.NodeId && !isCurrentOn(was, from) && isCurrentOn(is, from)
 	switch {
+	case keepsOutdatedWriter && !hasWriter:
+		ck.onRecovery(w, was, is)
 	case !hasWriter || is.Replication.Searching:
 	case from == is.NodeId && !isCurrentOn(was, from):
 		ck.onRecovery(w, was, is)
 	case was.Replication.GetSearching():
 		w.CountEvent("CopyFound")
+		w.damage.onFound(w, is)
 		ck.onFound(w, is)
 	case isCurrentOn(was, is.NodeId):
 		w.CountEvent("CopyPromoted")
@@ -240,6 +257,7 @@ func checkKeepsTakeover(w *env, v *logv1.ClusterVolume, retired uint64) {
 // onRecovery accepts the loss of all writes so far.
 func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
 	w.CountEvent("VolumeRecovered")
+	w.damage.forgetHistory(w, is.Uid)
 	ck.recovered[is.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
 	for _, m := range w.holders(is) {
 		c := m.Volumes[is.Uid].Blocks

@@ -22,7 +22,10 @@ func (w *env) isUsable(id uint64) bool {
 // awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each copy in its set,
 // or, after a restore, a copy that may be the newest.
 func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
-	exists := func(id *logv1.CopyID) bool { return w.isUsable(id.NodeId) && w.fileOf(v, id) != nil }
+	exists := func(id *logv1.CopyID) bool {
+		file := w.fileOf(v, id)
+		return w.isUsable(id.NodeId) && file != nil && !w.damage.isDamaged(file)
+	}
 	if !v.GetReplication().GetSearching() {
 		return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
 			!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(currentCopies(v), exists)

@@ -426,6 +426,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
 				continue // a recovery leaves the copies behind that may be newer
 			}
+			if is.Blocks != nil && (w.damage.mayBeLeftBehind(is) || w.scrubs.mayDiffer(is.Blocks)) {
+				continue
+			}
 			if vol := v.VolumeByUID(is.UID); vol == nil ||
 				vol.NodeId != m.ID && !slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID }) {
 				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", m.Name, is.Name, is.UID))

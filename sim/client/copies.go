@@ -22,6 +22,13 @@ const copiedPrefix = "ha-"
 // useCopies begins the next operation of such a client.
 func (c *client) useCopies() {
 	r := c.choice
+	if chance.Occurs(r, c.workload.Maintenance) {
+		if op := c.drawRepairOp(); op != nil {
+			c.beginCommand(NewOperation(op).Command)
+			return
+		}
+	}
+
 	name := fmt.Sprint(copiedPrefix, r.IntN(3))
 	vm := c.w.Newest.VMs[name]
 	var op proto.Message

@@ -25,6 +25,8 @@ type Workload struct {
 	Containers int
 	// Copies is the number of clients whose VMs and volumes have copies on other hosts. They need Files.
 	Copies int
+	// Maintenance is the share of their operations that verify, repair or recover a volume.
+	Maintenance float64
 	// Deployers is the number of users who deploy one fleet: see package deployer. They need Files.
 	Deployers int
 	// Sessions adds a client that uses sessions, and abandons some.

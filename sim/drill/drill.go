@@ -37,6 +37,7 @@ import (
 var drills = map[string]func(*env, *rand.Rand){
 	"failover": drillFailover, "restart": drillRestart, "outage": drillOutage, "settings": drillSettings, "orders": drillOrders,
 	"health": drillHealth, "crash": drillCrash, "drain": drillDrain, "moves": drillMigrations, "teardown": drillTeardown, Deploy: drillDeploy,
+	Rot: drillRot, BadBlock: drillBadBlock, Laggard: drillLaggard,
 }
 
 // env is a converged world, with the means to disturb and check it.
@@ -70,7 +71,8 @@ const (
 
 // Names returns the names of the drills that suit any world, sorted.
 func Names() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(drills)), func(name string) bool { return name == Deploy })
+	special := []string{Deploy, Rot, BadBlock, Laggard}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(drills)), func(name string) bool { return slices.Contains(special, name) })
 }
 
 // Run waits until all delayed messages have arrived, and runs a drill.
@@ -87,7 +89,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 		w.begun = w.Now
 		w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 		w.TraceText(nil, "drill: "+name)
-		if !slices.Contains([]string{"failover", "restart", "outage"}, name) {
+		if !slices.Contains([]string{"failover", "restart", "outage", Laggard}, name) {
 			w.expectNoBlame()
 		}
 		drills[name](w, w.Stream("drill"))

@@ -1,7 +1,6 @@
 package fault
 
 import (
-	"slices"
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
@@ -14,8 +13,8 @@ import (
 //
 // Node and To are indexes into the eligible machines, modulo their number.
 //
-// Servers are never cloned, because Raft doesn't tolerate two voters with one id. Neither is a host with a copy
-// of a replicated volume: the clone's file would lack writes that the original has synced, like a disk that lies.
+// Servers are never cloned, because Raft doesn't tolerate two voters with one id. If the clone gets the leases,
+// its copies of replicated volumes have gone back in time.
 type Clone struct {
 	Node, To world.Number
 	Steal    int
@@ -28,7 +27,7 @@ func (Clone) draw(d drawer) Fault {
 
 func (f Clone) inject(w *target) bool {
 	m, c := w.idleHost(f.Node, true), w.idleHost(f.To, false)
-	if m == nil || c == nil || slices.ContainsFunc(world.SortedValues(m.Volumes), func(v *world.Volume) bool { return v.Blocks != nil }) {
+	if m == nil || c == nil {
 		return false
 	}
 	w.clients.Operator(m).StartTask(func() {}) // keep other tasks away from both machines

@@ -33,6 +33,7 @@ var kinds = []drawable{
 	HostFull{}, Upgrade{}, Rolling{}, Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{},
 	NixCollect{}, Traitor{}, Readdress{}, BrokenShutdown{}, BlockTunnel{}, GuestBootChange{}, RouterCrash{},
 	Promoted{}, Demoted{}, Substitute{}, Haste{}, DatabaseLost{}, HostHung{},
+	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
 }
 
 // Names has the names of kinds, in the same order.

@@ -41,9 +41,18 @@ type file struct {
 	retryAt    int64
 	failure    error // of the writer's disk
 	reporting  bool
+
+	isHostile, isLying bool // see Disk.SetHostile
+	isWatched          bool // see watchForLeftover
 }
 
 func (f *file) isRemoved() bool { return f.machine.Volumes[f.volume.UID] != f.volume }
+
+// fault returns why the file can't be believed, or nil.
+func (f *file) fault() error {
+	_, err := f.volume.Blocks.Fault()
+	return err
+}
 
 // mayVanish reports whether the cluster has recorded the file, and nothing has it open for a VM.
 func (f *file) mayVanish() bool {
@@ -93,7 +102,7 @@ func (f *file) follow() {
 	case g != nil && f.served != g:
 		c.Update(f.startOrder)
 		f.startSession(g)
-	case g == nil && isNeeded && f.w.Now >= f.retryAt && f.failure == nil:
+	case g == nil && isNeeded && f.w.Now >= f.retryAt && f.failure == nil && f.fault() == nil:
 		f.startSession(nil)
 	}
 }
@@ -174,12 +183,11 @@ func (f *file) Draw(name string, lo, hi time.Duration) (time.Duration, bool) {
 }
 
 func (f *file) Find(p *logv1.CopyPeer) *blocks.Copy {
-	for _, m := range f.w.Machines {
-		if v := m.Volumes[f.volume.UID]; v != nil && m.Address() == p.Address {
-			return v.Blocks
-		}
+	m := f.w.ByAddress(p.Address)
+	if m == nil || m.Volumes[f.volume.UID] == nil {
+		return nil
 	}
-	return nil
+	return m.Volumes[f.volume.UID].Blocks
 }
 
 func (f *file) Reaches(other blocks.Host) bool {

@@ -3,7 +3,7 @@
 //
 // The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it.
 // Beside the faults of package blocks, a block server may be killed (SessionKilled), and a file that no VM has
-// open may be destroyed (CopyGone).
+// open may be destroyed (CopyGone). [Disk] has the ways in which a file can misbehave.
 package mirrors
 
 import (
@@ -95,32 +95,48 @@ func (k *keeper) find(m *world.Machine, uid string) *file {
 	return nil
 }
 
+func (k *keeper) coldSectors() int {
+	if k.w.Config.HasColdSectors {
+		return world.ColdSectors
+	}
+	return 0
+}
+
 // sectors returns the size of the simulated file for a size in MiB.
-func sectors(mib uint64) (n int) {
-	for n = 4; mib > 1024 && n < blocks.MaxSectors; mib /= 2 {
+func (k *keeper) sectors(mib uint64) (n int) {
+	for n = 4 + k.coldSectors(); mib > 1024 && n < blocks.MaxSectors; mib /= 2 {
 		n++
 	}
 	return n
 }
 
-// contentOf returns the sectors that stand for the data of a file.
-func contentOf(data, mib uint64) (content blocks.Content) {
-	for i := 0; data != 0 && i < sectors(mib); i++ {
-		content[i] = uint32(chance.Scramble(data+uint64(i))) | 1<<31
+// contentOf returns the sectors that stand for the data of a writer's file.
+func (k *keeper) contentOf(data, mib uint64) (content blocks.Content) {
+	for i := range k.sectors(mib) {
+		if data != 0 || i < k.coldSectors() {
+			content[i] = uint32(chance.Scramble(data+uint64(i))) | 1<<31
+		}
 	}
 	return content
 }
 
 // label gives a volume a label, a key and simulated content.
-func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel) *file {
+func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel, content blocks.Content) *file {
 	if k.ledgers[v.UID] == nil {
 		k.ledgers[v.UID] = &blocks.Ledger{
-			OnChange: func() { world.Emit(k.w, Changed{Name: v.Name, UID: v.UID}) },
-			OnLoss:   func(text string) { world.Emit(k.w, DataLost{Name: v.Name, Text: text}) },
+			OnChange:    func() { world.Emit(k.w, Changed{Name: v.Name, UID: v.UID}) },
+			OnLoss:      func(text string) { world.Emit(k.w, DataLost{Name: v.Name, Text: text}) },
+			Witness:     witness{k.w, v.Name, v.UID},
+			ColdSectors: k.coldSectors(),
 		}
 	}
+	f := k.addFile(m, v)
+	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, k.sectors(v.MiB), content)
+	return f
+}
+
+func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
 	f := &file{keeper: k, machine: m, volume: v, daemon: m.Daemon, boots: m.Boots, rand: k.w.Stream(fmt.Sprint(m.Name, v.UID, k.w.Now))}
-	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, sectors(v.MiB), contentOf(v.Data, v.MiB))
 	k.files[m] = append(k.files[m], f)
 	return f
 }
@@ -136,7 +152,7 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	}
 	v := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, HasSessions: true}
 	m.Volumes[o.Uid], k.created[id] = v, m.Daemon
-	k.label(m, v, replica.NewLabel(o.Replication))
+	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
 	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
 	k.w.CountEvent("MirrorCreated")
 	return k.Update(m, o)
@@ -151,13 +167,13 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	case f == nil && !o.Replication.Writer:
 		return "the file is not a mirror"
 	case f == nil:
-		f = k.label(m, v, &logv1.CopyLabel{})
+		f = k.label(m, v, &logv1.CopyLabel{}, k.contentOf(v.Data, v.MiB))
 	}
 	if m.OpenedBy(o.Uid, "", false) == "" {
 		v.Format = o.Format
 	}
-	if v.Blocks.Sectors = sectors(v.MiB); !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
-		v.Blocks.Sectors = sectors(max(v.MiB, o.SizeMib))
+	if v.Blocks.Sectors = k.sectors(v.MiB); !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
+		v.Blocks.Sectors = k.sectors(max(v.MiB, o.SizeMib))
 	}
 	if v.Blocks.Update(o.Replication); !v.Blocks.Order.Writer {
 		f.failure = nil
@@ -231,7 +247,10 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 	switch {
 	case c.Volume.Replication != nil && (f == nil || f.volume.Copy != c.Volume.Copy):
 		return "this host has another copy of the volume"
-	case f == nil || c.ReadOnly:
+	case f == nil:
+	case f.fault() != nil:
+		return f.fault().Error()
+	case c.ReadOnly:
 	case c.Volume.Replication == nil && f.volume.Blocks.Order == nil:
 		return "the volume has copies, and can be written only through a session"
 	default:
@@ -253,7 +272,7 @@ func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) str
 	for _, f := range files {
 		k.w.TraceText(m, fmt.Sprintf("a snapshot replaces volume %s (%s)", f.volume.Name, f.volume.UID))
 		world.Emit(k.w, Replaced{Machine: m, Volume: f.volume})
-		f.volume.Blocks.Replace(contentOf(data, f.volume.MiB))
+		f.volume.Blocks.Replace(k.contentOf(data, f.volume.MiB))
 	}
 	return ""
 }
@@ -270,6 +289,9 @@ func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 		if fault, err := f.volume.Blocks.Fault(); err != nil {
 			r.Fault = fault
 			r.Error = err.Error()
+		}
+		if f.isLying {
+			f.falsify(r)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -21,6 +22,8 @@ type Losses struct {
 func NewLosses(w *world.World) *Losses {
 	l := &Losses{w, map[string]bool{}}
 	world.Observe(w, func(e world.VolumeVanished) { l.absent[e.UID] = true })
+	world.Observe(w, func(e mirrors.Shrinking) { l.absent[e.Volume.UID] = true })
+	world.Observe(w, func(e mirrors.GoingBack) { l.absent[e.Volume.UID] = true })
 	world.Observe(w, func(e world.DisksVanishing) {
 		for _, d := range e.Disks {
 			l.absent[d.UID] = true

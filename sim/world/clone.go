@@ -26,6 +26,7 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 		copied := *v
 		c.Volumes[uid] = &copied
 	}
+	w.Replicator.CloneFiles(m, c)
 	m.Dirs.Scan(func(uid string, d *Dir) bool {
 		copied := *d
 		copied.Shim, copied.Guest, copied.zombie, copied.Disks = nil, nil, nil, d.copyDisks()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
 )
 
 // Config describes the machines of a world, and how often their operations fail.
@@ -53,7 +54,12 @@ type Hardware struct {
 	TemplateLimit int
 	// TemplateIdle, if set, overrides how long a host keeps an unused template.
 	TemplateIdle time.Duration
+	// HasColdSectors gives each replicated volume ColdSectors more at its start, which have data that no guest writes.
+	HasColdSectors bool
 }
+
+// ColdSectors is one region of the activity log.
+const ColdSectors = blocks.RegionSectors
 
 // Rates has the latency of the network, and the probability of each failpoint.
 type Rates struct {

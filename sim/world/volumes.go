@@ -56,6 +56,8 @@ type Replicator interface {
 	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
 	Restore(m *Machine, a *logv1.Assignment, data uint64) string // replaces the content of a VM's own volumes
 	Describe(*Machine, *logv1.VolumeReport)
+	// CloneFiles gives the volumes that a clone has got from its original their own content and labels.
+	CloneFiles(original, clone *Machine)
 	// Follow is called after each change of a machine's power, daemon or guests.
 	Follow(*Machine)
 	// IsWaiting flushes the disks of a guest, and reports whether one is not open or has not answered yet.

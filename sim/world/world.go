@@ -208,6 +208,9 @@ func (w *World) ByID(id uint64) *Machine {
 	return found
 }
 
+// ByAddress returns the machine that receives the messages for an address, or nil.
+func (w *World) ByAddress(address string) *Machine { return w.byAddress[address] }
+
 // Leader returns the machine that leads the highest term with a quorum, or nil.
 func (w *World) Leader() *Machine {
 	var best *Machine

@@ -1,0 +1,361 @@
+package check
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
+	"github.com/blixard/blixard/sim/mirrors"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// damageChecker checks that a disk that misbehaves does not destroy a good copy:
+//   - A cold sector, which no guest writes, is overwritten with another value only after its value was saved.
+//   - A copy that has gone back in time does not open beside a clearly newer one in the set. The newer copy is neither
+//     overwritten nor deleted, until a user recovers the volume or the cluster is restored.
+//   - An unreadable sector ends no session.
+//
+// The checker reads no checkpoint and no activity log. It measures the age of a copy in rounds: acknowledged flushes that are
+// at least roundGap apart. It also tells replicasChecker which copies a fault has taken writes from.
+type damageChecker struct {
+	copies  map[*blocks.Copy]*copyHistory
+	volumes map[string]*volumeHistory // by uid
+}
+
+// volumeHistory is what has happened to all copies of a volume.
+type volumeHistory struct {
+	lastRoundAt, lastWriteAt int64
+	// isReplaced is set once a user has restored a snapshot, which writes the cold sectors too.
+	isReplaced bool
+	// hasLostWrites is set once a session has begun on a copy that had gone back in time.
+	hasLostWrites bool
+}
+
+// copyHistory is what has happened to one file.
+type copyHistory struct {
+	// rounds has the times of the rounds in which the copy was intact, and in the set.
+	rounds []int64
+	// completeAt is when the copy was first seen intact, and in the set; 0: not yet, or it has shrunk since.
+	completeAt int64
+	// isNewer is set once a session has opened on a clearly older copy.
+	isNewer bool
+	// twin is the same copy on the clone of the host, or on its original.
+	twin mirrors.Disk
+	damage
+}
+
+// damage is a loss of writes by a fault. The zero value is an intact copy.
+type damage struct {
+	// isDamaged is set until a writer must have noticed the loss.
+	isDamaged bool
+	// isRefilled is set once a stream has brought all lost writes. The label may still be old.
+	isRefilled bool
+	hasStream  bool
+	roundsLeft int
+	// backTo is the earliest time to which the copy has returned; 0: it has only shrunk.
+	backTo int64
+}
+
+const (
+	savesLoser  = "the losing version of a region is saved"
+	keepsNewer  = "an older copy never replaces a newer one"
+	survivesBad = "an unreadable block ends no guest"
+
+	// roundGap is more than the time between two checkpoints.
+	roundGap = 1500 * time.Millisecond
+	// clearRounds is the number of rounds that make a copy clearly newer. The loss of fewer looks like a power cut (docs/promises.md).
+	clearRounds = 4
+	// noticeRounds is the number of rounds for which a damaged copy may stay in the set.
+	noticeRounds = 3
+)
+
+func (ck *damageChecker) subscribe(w *env) {
+	*ck = damageChecker{copies: map[*blocks.Copy]*copyHistory{}, volumes: map[string]*volumeHistory{}}
+
+	on(w, func(e mirrors.Shrinking) { ck.historyOf(e.Volume.Blocks).shrink() })
+	on(w, func(e mirrors.GoingBack) { ck.historyOf(e.Volume.Blocks).goBack(e.To) })
+	on(w, func(e mirrors.Cloned) { ck.onClone(w, e) })
+	on(w, func(e mirrors.Replaced) {
+		ck.volume(e.Volume.UID).isReplaced = true
+		ck.forgetHistory(w, e.Volume.UID)
+	})
+	on(w, func(e mirrors.StreamAccepted) { ck.onStream(w, e.Mirror) })
+	on(w, func(e mirrors.Changed) { ck.noteRefills(w, e.UID) })
+	on(w, func(e mirrors.Acknowledged) { ck.onAcknowledgement(w, e) })
+	on(w, func(e mirrors.Closed) { ck.onClose(w, e) })
+	on(w, func(e mirrors.SessionStarting) {
+		if ck.hasGoneBack(e.Volume.Blocks) {
+			ck.volume(e.Volume.UID).hasLostWrites = true
+		}
+	})
+	on(w, func(e mirrors.Opening) { ck.onOpening(w, e) })
+	on(w, func(e mirrors.Overwriting) { ck.checkOverwrite(w, e) })
+
+	on(w, func(world.ClusterRestored) {
+		for _, d := range mirrors.Disks(w.World) {
+			ck.forgetHistory(w, d.Volume().UID)
+		}
+	})
+	on(w, func(e world.VolumeDeleted) {
+		if ck.historyOf(e.Volume.Blocks).isNewer && !w.volumes.deleted[e.Volume.UID] {
+			w.FailRun(keepsNewer, "%s deletes its copy of volume %s, which has writes that the writer has lost", e.Machine.Name, e.Volume.Name)
+		}
+	})
+	on(w, func(e mirrors.SessionEnded) {
+		if errors.Is(e.Err, blocks.ErrUnreadable) {
+			w.FailRun(survivesBad, "a session of the volume %s ends: %v", e.UID, e.Err)
+		}
+	})
+}
+
+func (ck *damageChecker) historyOf(c *blocks.Copy) *copyHistory {
+	if ck.copies[c] == nil {
+		ck.copies[c] = &copyHistory{}
+	}
+	return ck.copies[c]
+}
+
+func (ck *damageChecker) volume(uid string) *volumeHistory {
+	if ck.volumes[uid] == nil {
+		ck.volumes[uid] = &volumeHistory{}
+	}
+	return ck.volumes[uid]
+}
+
+// mayLackWrites reports whether a fault has taken writes from a copy, and no writer had to notice that yet.
+func (ck *damageChecker) mayLackWrites(c *blocks.Copy) bool {
+	h := ck.historyOf(c)
+	return h.isDamaged && !h.isRefilled
+}
+
+// isDamaged reports whether a fault has shrunk a copy or set it back, and its label may still show that.
+func (ck *damageChecker) isDamaged(c *blocks.Copy) bool { return ck.historyOf(c).isDamaged }
+
+// hasGoneBack reports whether the label of a copy may be an earlier one.
+func (ck *damageChecker) hasGoneBack(c *blocks.Copy) bool { return ck.historyOf(c).backTo != 0 }
+
+// mayBeLeftBehind reports whether the cluster may keep a file for a user, because it is damaged or may be the newest.
+func (ck *damageChecker) mayBeLeftBehind(file *world.Volume) bool {
+	return ck.isDamaged(file.Blocks) || ck.volume(file.UID).hasLostWrites
+}
+
+func (h *copyHistory) shrink() {
+	h.damage = damage{isDamaged: true, roundsLeft: noticeRounds, backTo: h.backTo}
+	h.rounds = nil
+	h.completeAt = 0
+	h.isNewer = false
+}
+
+func (h *copyHistory) goBack(to int64) {
+	if h.hasLostWrites() {
+		to = min(to, h.backTo)
+	}
+	h.damage = damage{isDamaged: true, roundsLeft: noticeRounds, backTo: to}
+	h.rounds = slices.DeleteFunc(h.rounds, func(at int64) bool { return at >= to })
+	if h.completeAt >= to {
+		h.completeAt = 0
+	}
+	h.isNewer = false
+}
+
+// hasLostWrites reports whether the copy has gone back in time, and has not got the later writes again.
+func (h *copyHistory) hasLostWrites() bool { return h.backTo != 0 && !h.isRefilled }
+
+// isClearlyNewer reports whether h has many writes that another copy has lost by going back in time.
+func (h *copyHistory) isClearlyNewer(than *copyHistory) bool {
+	if !than.hasLostWrites() || len(h.rounds) < clearRounds {
+		return false
+	}
+	return h.rounds[len(h.rounds)-clearRounds] > than.backTo
+}
+
+// forgetHistory accepts that a user has chosen the content of a volume.
+func (ck *damageChecker) forgetHistory(w *env, uid string) {
+	for _, c := range w.filesOf(uid) {
+		h := ck.historyOf(c)
+		h.rounds = nil
+		h.isNewer = false
+	}
+}
+
+// onFound accepts that a restored cluster chooses a copy without the writes of a rollback, which has also taken the only label
+// that showed them. The chosen copy then counts as having gone back too.
+func (ck *damageChecker) onFound(w *env, v *logv1.ClusterVolume) {
+	chosen := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+	if chosen == nil || chosen.Ledger.Lacks(chosen) == "" {
+		return
+	}
+	for _, c := range w.filesOf(v.Uid) {
+		if h := ck.historyOf(c); h.hasLostWrites() {
+			ck.historyOf(chosen).goBack(h.backTo)
+		}
+	}
+}
+
+// filesOf returns the labelled files of a volume on all machines.
+func (w *env) filesOf(uid string) (files []*blocks.Copy) {
+	for _, m := range w.Machines {
+		if v := m.Volumes[uid]; v != nil && v.Blocks != nil {
+			files = append(files, v.Blocks)
+		}
+	}
+	return files
+}
+
+// machineOf returns the name of the machine that has a file.
+func (w *env) machineOf(uid string, c *blocks.Copy) string {
+	for _, m := range w.Machines {
+		if v := m.Volumes[uid]; v != nil && v.Blocks == c {
+			return m.Name
+		}
+	}
+	return "a machine that has lost the file"
+}
+
+// onClone records that the clone's file stays at this moment, while the original's continues.
+func (ck *damageChecker) onClone(w *env, e mirrors.Cloned) {
+	original, clone := ck.historyOf(e.Original.Volume().Blocks), ck.historyOf(e.Clone.Volume().Blocks)
+	original.twin = e.Clone
+	clone.twin = e.Original
+	clone.damage = original.damage
+	clone.goBack(w.Now)
+}
+
+// leaveTwinBehind records that a copy gets the writes from now on, and its twin does not.
+func (ck *damageChecker) leaveTwinBehind(w *env, h *copyHistory) {
+	if h.twin.Exists() {
+		ck.historyOf(h.twin.Volume().Blocks).goBack(w.Now)
+	}
+}
+
+func (ck *damageChecker) onStream(w *env, mirror *blocks.Copy) {
+	h := ck.historyOf(mirror)
+	h.hasStream = true
+	ck.leaveTwinBehind(w, h)
+}
+
+// noteRefills ends the exemption of each damaged mirror that has all writes again. Without a new stream, an answer
+// from before the fault could still acknowledge a lost write.
+func (ck *damageChecker) noteRefills(w *env, uid string) {
+	for _, c := range w.filesOf(uid) {
+		h := ck.historyOf(c)
+		if ck.mayLackWrites(c) && h.hasStream && !c.Label.GetPartial() && c.Ledger.Lacks(c) == "" {
+			h.isRefilled = true
+		}
+	}
+}
+
+// setOf returns the histories of the copies in the set, or nil if the cluster has replaced the session of a writer.
+func (ck *damageChecker) setOf(w *env, name, uid string, writer *blocks.Copy) (set []*copyHistory) {
+	v := w.Newest.Volumes[name]
+	if v.GetUid() != uid || replica.CompareEpochs(writer.Label.Session, v.Replication.GetEpoch()) != 0 {
+		return nil
+	}
+	for _, id := range currentCopies(v) {
+		if c := w.fileOf(v, id); c != nil {
+			set = append(set, ck.historyOf(c))
+		}
+	}
+	return set
+}
+
+// onAcknowledgement counts a round.
+func (ck *damageChecker) onAcknowledgement(w *env, e mirrors.Acknowledged) {
+	volume := ck.volume(e.UID)
+	volume.lastWriteAt = w.Now
+	if w.Now-volume.lastRoundAt < int64(roundGap) {
+		return
+	}
+	volume.lastRoundAt = w.Now
+
+	for _, h := range ck.setOf(w, e.Name, e.UID, e.Writer) {
+		switch {
+		case !h.isDamaged:
+			h.rounds = append(h.rounds, w.Now)
+			h.completeAt = cmp.Or(h.completeAt, w.Now)
+		case h.twin.Exists(): // the twin may have answered
+		case h.roundsLeft > 1:
+			h.roundsLeft--
+		default:
+			h.damage = damage{}
+		}
+	}
+}
+
+// onClose makes the copies in the set clearly newer than any that lacks the last write, however few the writes were.
+func (ck *damageChecker) onClose(w *env, e mirrors.Closed) {
+	for _, h := range ck.setOf(w, e.Name, e.UID, e.Writer) {
+		if !h.isDamaged {
+			h.rounds = slices.Repeat([]int64{ck.volume(e.UID).lastWriteAt}, clearRounds)
+			h.completeAt = cmp.Or(h.completeAt, w.Now)
+		}
+	}
+}
+
+// onOpening accepts the loss of the writes that a rollback has taken from a writer, unless the set has a clearly newer copy.
+func (ck *damageChecker) onOpening(w *env, e mirrors.Opening) {
+	writer := ck.historyOf(e.Writer)
+	ck.leaveTwinBehind(w, writer)
+
+	if writer.hasLostWrites() && e.Writer.Ledger.Lacks(e.Writer) != "" {
+		w.CountEvent("OpenedAfterRollback")
+		ck.findNewerCopies(w, e)
+		for sector, value := range e.Writer.Content() {
+			e.Writer.Ledger.Permit(sector, value)
+		}
+	}
+	writer.damage = damage{}
+	writer.isNewer = false
+}
+
+func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
+	writer, v := ck.historyOf(e.Writer), w.Newest.Volumes[e.Name]
+	for _, c := range w.filesOf(e.UID) {
+		h := ck.historyOf(c)
+		if c == e.Writer || !h.isClearlyNewer(writer) {
+			continue
+		}
+
+		h.isNewer = true
+		isInSet := v.GetUid() == e.UID && slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return w.fileOf(v, id) == c })
+		if isInSet {
+			w.FailRun(keepsNewer, "volume %s opens on %s, which has gone back in time, and %s is in the set: %s",
+				e.Name, w.machineOf(e.UID, e.Writer), w.machineOf(e.UID, c), e.Writer.Ledger.Lacks(e.Writer))
+		}
+	}
+}
+
+// checkOverwrite checks a sector that gets the value of another copy.
+func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
+	w.checks["damage"]++
+	source, target := ck.historyOf(e.Source), ck.historyOf(e.Target)
+
+	if target.isNewer || target.isClearlyNewer(source) {
+		w.FailRun(keepsNewer, "volume %s: sector %d on %s has %x, and gets %x from a copy that has lost later writes",
+			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
+	}
+
+	// A mirror that is being filled has nothing to lose, and nothing can save an unreadable value.
+	isCold := e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).isReplaced
+	isFilled := e.Source != nil && target.completeAt == 0
+	if isCold && !isFilled && !e.Target.IsUnreadable(e.Sector) && !e.Target.HasSaved(e.Sector, e.Old) {
+		w.FailRun(savesLoser, "volume %s: no guest writes sector %d. On %s it has %x, which is not saved, and gets %x",
+			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
+	}
+
+	// A user has accepted an outdated version of what the writer can't read.
+	isAccepted := slices.ContainsFunc(e.Target.Order.GetPeers(), (*logv1.CopyPeer).GetFillsUnreadable)
+	if isAccepted && e.Target.IsUnreadable(e.Sector) {
+		w.CountEvent("UnreadableFilled")
+		e.Target.Ledger.Permit(e.Sector, e.New)
+	}
+
+	// A rollback that looks like a power cut spreads to the mirrors, before the session opens.
+	if source.hasLostWrites() {
+		target.goBack(source.backTo)
+	}
+}

@@ -1,0 +1,197 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
+	"github.com/blixard/blixard/sim/mirrors"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// scrubsChecker compares the results of verifications with the files:
+//   - A cold sector that differs throughout a verification is among the mirror's differences afterwards.
+//   - A difference is reported only where a fault has struck.
+//   - A mirror is not deleted with a cold sector that was reported as different, or that differed when the mirror was retired.
+type scrubsChecker struct {
+	mirrors map[*blocks.Copy]*scrubbedMirror
+	struck  map[string]*[blocks.MaxSectors]bool // by uid: the sectors that a fault may have changed, on any copy
+}
+
+// scrubbedMirror has the differences of a mirror that the cluster must find.
+type scrubbedMirror struct {
+	verification uint64 // the id of the one that is under way
+	toFind       []difference
+	isRetiring   bool
+	isUnverified bool // the last verification of a retiring mirror has not ended
+	toKeep       []difference
+	reported     []*logv1.Extent
+}
+
+// difference is a cold sector with the values of two copies.
+type difference struct {
+	sector                   int
+	writerValue, mirrorValue uint32
+}
+
+const (
+	findsDifferences = "a verification finds each difference, and no other"
+	keepsDiffering   = "a copy that differs is not deleted"
+)
+
+func (ck *scrubsChecker) subscribe(w *env) {
+	*ck = scrubsChecker{mirrors: map[*blocks.Copy]*scrubbedMirror{}, struck: map[string]*[blocks.MaxSectors]bool{}}
+
+	on(w, func(e mirrors.SectorFailing) { ck.struckSectors(e.Volume.UID)[e.Sector] = true })
+	on(w, func(e mirrors.Shrinking) { ck.strikeAll(e.Volume.UID) })
+	on(w, func(e mirrors.GoingBack) { ck.strikeAll(e.Volume.UID) })
+	on(w, func(e mirrors.Cloned) { ck.strikeAll(e.Clone.Volume().UID) })
+	on(w, func(world.ClusterRestored) { clear(ck.mirrors) })
+	on(w, func(e world.VolumeDeleted) { ck.checkRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e world.EntryApplied) {
+		for _, change := range e.Changes {
+			v, _ := change.Record.(*logv1.ClusterVolume)
+			if v.GetReplication() != nil && v == w.Newest.Volumes[v.Name] {
+				ck.onChange(w, w.before.Volume(v.Name), v)
+			}
+		}
+	})
+}
+
+func (ck *scrubsChecker) struckSectors(uid string) *[blocks.MaxSectors]bool {
+	if ck.struck[uid] == nil {
+		ck.struck[uid] = &[blocks.MaxSectors]bool{}
+	}
+	return ck.struck[uid]
+}
+
+func (ck *scrubsChecker) strikeAll(uid string) {
+	for sector := range blocks.MaxSectors {
+		ck.struckSectors(uid)[sector] = true
+	}
+}
+
+func (ck *scrubsChecker) onChange(w *env, was, is *logv1.ClusterVolume) {
+	writer := w.fileOf(is, &logv1.CopyID{NodeId: is.NodeId, Copy: is.Copy})
+	hasSameWriter := was.GetUid() == is.Uid && was.NodeId == is.NodeId && was.Copy == is.Copy
+	delete(ck.mirrors, writer)
+
+	for _, record := range is.Copies {
+		m, file := record.Mirror, w.fileOf(is, &logv1.CopyID{NodeId: record.NodeId, Copy: record.Copy})
+		if m == nil || file == nil {
+			continue
+		}
+		if ck.mirrors[file] == nil {
+			ck.mirrors[file] = &scrubbedMirror{}
+		}
+		s, now := ck.mirrors[file], w.coldDifferences(writer, file)
+
+		// A Drop or a promotion cancels a verification, and so does the next one.
+		hasEnded := s.verification != 0 && m.Verification == nil
+		if hasEnded && hasSameWriter && m.InSync && copies.On(was, record.NodeId).GetMirror().GetInSync() {
+			ck.checkResult(w, is, record, stillDiffering(s.toFind, now))
+		}
+		if id := m.Verification.GetId(); id != s.verification {
+			s.verification = id
+			s.toFind = differencesWithin(m.Verification.GetExtents(), now)
+		}
+
+		if m.Retiring && m.InSync && !s.isRetiring {
+			s.toKeep = now
+		}
+		// A mirror that fails can't be verified, and is replaced like any such copy.
+		if !m.Retiring || m.Error != "" || isStalled(m) {
+			s.toKeep = nil
+		}
+		s.isUnverified = m.Retiring && m.Verification != nil
+		s.isRetiring = m.Retiring
+		s.reported = m.Differences
+	}
+}
+
+func isStalled(m *logv1.Mirror) bool {
+	return m.Condition == logv1.CopyCondition_COPY_CONDITION_TOO_SLOW || m.Condition == logv1.CopyCondition_COPY_CONDITION_UNREACHABLE
+}
+
+// coldDifferences returns the cold sectors in which two readable, undamaged files differ. The writer may be nil.
+func (w *env) coldDifferences(writer, mirror *blocks.Copy) (list []difference) {
+	if writer == nil || w.damage.isDamaged(writer) || w.damage.isDamaged(mirror) {
+		return nil
+	}
+
+	own, other := writer.Content(), mirror.Content()
+	for sector := range writer.Ledger.ColdSectors {
+		if own[sector] != other[sector] && !writer.IsUnreadable(sector) && !mirror.IsUnreadable(sector) {
+			list = append(list, difference{sector, own[sector], other[sector]})
+		}
+	}
+	return list
+}
+
+func stillDiffering(earlier, now []difference) []difference {
+	return slices.DeleteFunc(slices.Clone(earlier), func(d difference) bool { return !slices.Contains(now, d) })
+}
+
+// differencesWithin returns the differences in some extents. No extents stand for the whole volume.
+func differencesWithin(extents []*logv1.Extent, list []difference) []difference {
+	return slices.DeleteFunc(slices.Clone(list), func(d difference) bool { return len(extents) > 0 && !hasSector(extents, d.sector) })
+}
+
+func hasSector(extents []*logv1.Extent, sector int) bool {
+	offset := uint64(sector * blocks.SectorBytes)
+	return slices.ContainsFunc(extents, func(e *logv1.Extent) bool { return e.Offset <= offset && offset < e.Offset+e.Length })
+}
+
+// checkResult checks the differences of a mirror whose verification has ended.
+func (ck *scrubsChecker) checkResult(w *env, v *logv1.ClusterVolume, record *logv1.VolumeCopy, expected []difference) {
+	w.checks["scrubs"]++
+	reported := record.Mirror.Differences
+
+	for _, d := range expected {
+		w.CountEvent("DifferenceFound")
+		if !hasSector(reported, d.sector) {
+			w.FailRun(findsDifferences, "index %d: sector %d of volume %s has %x on the writer and %x on node %d, and the differences are %v",
+				w.Newest.Index, d.sector, v.Name, d.writerValue, d.mirrorValue, record.NodeId, reported)
+		}
+	}
+
+	for _, extent := range reported {
+		if !ck.isStruck(v.Uid, extent) {
+			w.FailRun(findsDifferences, "index %d: volume %s on node %d has the difference %v, where no fault has struck",
+				w.Newest.Index, v.Name, record.NodeId, extent)
+		}
+	}
+}
+
+func (ck *scrubsChecker) isStruck(uid string, extent *logv1.Extent) bool {
+	for sector, isStruck := range ck.struckSectors(uid) {
+		if isStruck && hasSector([]*logv1.Extent{extent}, sector) {
+			return true
+		}
+	}
+	return false
+}
+
+// mayDiffer reports whether the last record of a mirror had differences, or awaited the verification before its removal.
+func (ck *scrubsChecker) mayDiffer(file *blocks.Copy) bool {
+	s := ck.mirrors[file]
+	return s != nil && (len(s.reported) > 0 || s.isUnverified)
+}
+
+// checkRemoval checks the deletion of a mirror whose volume no user has deleted.
+func (ck *scrubsChecker) checkRemoval(w *env, m *world.Machine, file *world.Volume) {
+	s, v := ck.mirrors[file.Blocks], w.Newest.Volumes[file.Name]
+	if s == nil || v.GetUid() != file.UID || w.volumes.deleted[file.UID] {
+		return
+	}
+	w.checks["scrubs"]++
+
+	writer := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+	for _, d := range w.coldDifferences(writer, file.Blocks) {
+		if hasSector(s.reported, d.sector) || slices.Contains(s.toKeep, d) {
+			w.FailRun(keepsDiffering, "%s deletes its copy of volume %s, whose sector %d has %x; the writer has %x",
+				m.Name, v.Name, d.sector, d.mirrorValue, d.writerValue)
+		}
+	}
+}

@@ -102,6 +102,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 	return slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool {
 		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+		usable = usable && !o.Host.GetFacts().GetDiskHangs()
 		// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
 		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool {
 			return !slices.ContainsFunc(n.Volumes[m.Volume].GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })

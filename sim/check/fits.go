@@ -49,6 +49,9 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		if vm.Restore != nil && vm.Restore.NodeId != n.Id {
 			return true // the snapshot is on another host
 		}
+		if now && n.GetHost().GetFacts().GetDiskHangs() {
+			return true
+		}
 		if n.Host == nil || n.Cordoned || n.Host.Suspect || slices.Contains(w.StillBroken, w.ByID(n.Id)) ||
 			now && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			return true

@@ -57,6 +57,8 @@ func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p
 		why = "is cordoned"
 	case h.GetShutdown() != nil:
 		why = "shuts down"
+	case h.GetFacts().GetDiskHangs():
+		why = "has a hung disk"
 	case h.GetSuspect():
 		why = "is suspect"
 	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:

@@ -72,6 +72,9 @@ func runsAnywhere(vm *logv1.VM) bool {
 // takesVMs reports whether a node may get new VMs.
 func takesVMs(n *logv1.Node) bool {
 	h := n.Host
+	if h.GetFacts().GetDiskHangs() {
+		return false
+	}
 	return h.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !h.Suspect && h.Shutdown == nil &&
 		!n.Cordoned && !n.Lost && h.Facts.GetDiskShortage() == nil
 }

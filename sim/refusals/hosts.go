@@ -22,6 +22,9 @@ func (p *prediction) cannotFit(n *logv1.Node, spec *logv1.VMSpec, own *logv1.Pla
 
 // surelyFits reports whether a host suits a spec. Only a process without networks and data can have no other obstacle than those of cannotFit.
 func (p *prediction) surelyFits(n *logv1.Node, spec *logv1.VMSpec, own *logv1.Placement) bool {
+	if n.GetHost().GetFacts().GetDiskHangs() {
+		return false
+	}
 	isPlain := spec.GetProcess() != nil && len(spec.Networks)+len(spec.Volumes)+len(spec.Devices)+len(spec.Shares) == 0
 	return isPlain && !p.cannotFit(n, spec, own) && freeMiB(n) > 0 && n.Host.Facts.GetDiskShortage() == nil &&
 		fit.HasFeatures(n, &logv1.VM{Spec: &logv1.VMSpec{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}})

@@ -288,11 +288,19 @@ func (e *Exit) isSignalCrash() bool {
 	return e.Reason == "Crashed" && e.Code > 128 && e.Code != sigkill && e.Code != sigterm
 }
 
-// isBlameless reports whether the host ended the VM or the guest rebooted. Such a VM is restarted
+// isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {
-	return e.Reason == "Lapsed" || e.Reason == "Interrupted" || e.Reason == "HostRestarted" || e.Reason == HostShutdown || e.Reason == Rebooted
+	switch e.Reason {
+	case "Lapsed", "Interrupted", "HostRestarted", HostShutdown, Rebooted, CopyLost:
+		return true
+	}
+	return false
 }
+
+// CopyLost is the exit reason of a start that has found a copy shrunk or outdated. The cluster then moves the VM to
+// another copy, if there is one.
+const CopyLost = "CopyLost"
 
 // Rebooted is the exit reason of a guest that requested a reboot.
 const Rebooted = "Rebooted"

@@ -136,6 +136,9 @@ func (u *Unit) recordExit(now int64) {
 		if u.retryAt = 0; exit.Reason == Rebooted && began != 0 {
 			u.retryAt = began + rebootPause
 		}
+		if exit.Reason == CopyLost {
+			u.retryAt = now + lostCopyPause
+		}
 		u.setStatus(logv1.Phase_PHASE_PENDING, exit.Reason, exit.Message)
 	default:
 		u.recordFailedAttempt(now)

@@ -172,6 +172,8 @@ const (
 	stableRun = 60 * second
 	// rebootPause is the minimum time between two starts of a guest that reboots.
 	rebootPause = 10 * second
+	// lostCopyPause is the time between two starts that find a copy lost.
+	lostCopyPause = 30 * second
 	// The backoff grows from the first to the last of these.
 	firstBackoff = second
 	lastBackoff  = 300 * second

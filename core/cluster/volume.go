@@ -467,7 +467,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		isRecordable := !r.Absent && (v != nil && !isRepeated || len(news.Orphans) < s.retention.Orphans) // decisions depend on the files of known volumes
 		// After a restore, a host may have another copy than the one that it is to delete. The file is left behind.
 		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
-		if c := copies.On(v, node); c != nil && v.Replication != nil && r.Copy != c.Copy && isRecordable {
+		if c := copies.On(v, node); c != nil && v.Replication != nil && copies.IsOtherFile(c, r) && isRecordable {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
 		switch {

@@ -109,13 +109,20 @@ func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 	return c
 }
 
+// IsOtherFile reports whether a host has another file of a volume than the copy in the record.
+func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
+	// A host that fails to read the id of a file reports 0. That file may be the last current copy.
+	isUnidentified := r.Copy == 0 && r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
+	return !r.Absent && r.Copy != c.Copy && !isUnidentified
+}
+
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m, key := c.Mirror, r.Replication.GetKey()
 
 	// The file of the last current copy may return, as with a directory that was not mounted.
 	isLast := m.InSync && !slices.ContainsFunc(InSet(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
 	hasVanished := r.Absent && m.Made && !isLast
-	isOtherFile := !r.Absent && (r.Copy != c.Copy || r.Arriving)
+	isOtherFile := IsOtherFile(c, r) || (!r.Absent && r.Arriving)
 	if hasVanished || isOtherFile {
 		e.remove(c) // a host removes only the file with this id
 		e.addEvent("CopyLost", c.NodeId, text.CopyLost)

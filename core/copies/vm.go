@@ -271,8 +271,8 @@ func (s Site) DescribeFaults(vm *logv1.VM) string {
 	}
 
 	for _, v := range s.VolumesOf(vm) {
-		if hasOutdatedWriter(v) && len(InSet(v)) == 0 {
-			add(text.OnlyOutdatedCopy.With(v.Name, v.Node))
+		if hasOutdatedWriter(v) {
+			add(s.describeOutdatedWriter(v))
 		}
 		if !s.hasUsableWriter(v) {
 			continue
@@ -290,6 +290,18 @@ func (s Site) DescribeFaults(vm *logv1.VM) string {
 		}
 	}
 	return b.String()
+}
+
+// describeOutdatedWriter returns what a user can do about a writer that has gone back in time, or "" if another copy takes over.
+func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
+	current := InSet(v)
+	switch {
+	case len(current) == 0:
+		return text.OnlyOutdatedCopy.With(v.Name, v.Node)
+	case slices.ContainsFunc(current, func(id uint64) bool { return responds(s.Node(id)) }):
+		return ""
+	}
+	return text.CurrentCopyIsSilent.With(v.Name, v.Node, s.Node(current[0]).GetName())
 }
 
 // areScattered reports whether the current copies of a VM on a silent host are on different responding hosts.

@@ -102,6 +102,9 @@ var (
 		"the copy of %[1]s on %[2]s is too slow to catch up, and is replaced after %[3]s if another host fits", "")
 	CopyUnreachable = define("CopyUnreachable",
 		"the copy of %[1]s on %[2]s does not answer the writer on %[3]s, and is replaced after %[4]s if another host fits", "")
+	CurrentCopyIsSilent = define("CurrentCopyIsSilent",
+		"the copy of %[1]s on %[2]s has gone back in time, and only %[3]s has a current copy, so the VM waits for that host; "+
+			"if it never returns, 'blixard volume recover %[1]s --from %[2]s' continues without the newer writes", "")
 	OnlyOutdatedCopy = define("OnlyOutdatedCopy",
 		"the copy of %[1]s on %[2]s has gone back in time, and no current copy is left; "+
 			"'blixard volume recover %[1]s --from %[2]s' continues with it, and loses the newer writes", "")

@@ -106,7 +106,7 @@ type record struct {
 // neverRun reports whether a VM that is not alive has never run on this host.
 func (r *record) neverRun() bool {
 	return r.Instance.Attempt == 0 || r.NeverRan && r.Exit != nil &&
-		slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed}, r.Exit.Reason)
+		slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed, vmm.CopyLost}, r.Exit.Reason)
 }
 
 // leaseBinding is the lease that limits how long an instance may run.

@@ -136,6 +136,18 @@ func (v *Volumes) checkCopy(o *logv1.VolumeOrder) error {
 	return err
 }
 
+// checkNotOutdated returns replica.ErrOutdated if a file of a volume has gone back in time.
+func (v *Volumes) checkNotOutdated(uid string, copy uint64) error {
+	report, err := blockserver.ReadLabel(v.dirOf(uid))
+	if err != nil {
+		return nil // a volume without copies has no label, and a damaged one must not prevent a backup
+	}
+	if _, err := v.faultOf(uid, report.Label, v.orderOfCopy(uid, copy)); errors.Is(err, replica.ErrOutdated) {
+		return err
+	}
+	return nil
+}
+
 // faultOf returns the result of replica.Fault for the label that was just read from a copy. The order may be nil.
 func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, o *logv1.ReplicationOrder) (logv1.FileFault, error) {
 	info, err := os.Lstat(v.DiskPath(uid))

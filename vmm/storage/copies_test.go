@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -196,4 +198,22 @@ func TestRestoreReplacesAllVolumesOrNone(t *testing.T) {
 	}
 	newCopyHost(t, state)
 	wantContent("next")
+}
+
+// A backup must not take an older file for the volume.
+func TestOutdatedCopyIsNotRead(t *testing.T) {
+	h := newCopyHost(t, t.TempDir())
+	o := copyOrder(0, true)
+	o.Written = false
+	h.keep(o)
+	if _, _, err := h.CheckReadable(o.Uid); err != nil {
+		t.Fatal(err)
+	}
+
+	o.Replication.Confirmed = &logv1.Checkpoint{Count: 1}
+	h.keep(o)
+
+	if _, _, err := h.CheckReadable(o.Uid); !errors.Is(err, replica.ErrOutdated) {
+		t.Errorf("the result is %v", err)
+	}
 }

@@ -135,5 +135,5 @@ func (l *Leftovers) checkSize(d *logv1.LeftDisk, dir string) error {
 		return l.volumes.CheckSize(d.Id)
 	}
 	r, _ := l.volumes.readRecord(d.Id) // without a record, no earlier size is known
-	return CheckSize(d.Path, r.Bytes) // without the advice for a volume of the cluster
+	return CheckSize(d.Path, r.Bytes)  // without the advice for a volume of the cluster
 }

@@ -119,6 +119,12 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 	if errors.Is(err, ErrShrunk) {
 		return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
+	if err == nil {
+		if err := v.checkNotOutdated(uid, current.Copy); err != nil {
+			v.reportInventory(false) // so that a current copy takes over
+			return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
+		}
+	}
 	if r, e := v.readRecord(uid); e == nil && err == nil {
 		err = v.finishConversion(r)
 	}

@@ -16,13 +16,14 @@ import (
 
 // In these tests, one copy of a volume is damaged. The damage must reach neither the guest nor the other copy.
 
+// The start that finds the damage must neither fail the command, nor use up the VM's only attempt.
 func TestDamagedCopyTruncatedWriter(t *testing.T) {
-	g := startCopiedGuest(t)
+	g := startCopiedGuest(t, "--restart=never")
 	g.put("monday", diskPage, coldOffset)
 	g.stopGuest()
 
 	g.writer.must(os.Truncate(g.fileOn(g.writer), 0))
-	g.startGuest()
+	g.Must("vm", "start", "db")
 
 	g.checkGuestReads(coldOffset, "monday")
 	g.awaitEqualCopies()
@@ -122,7 +123,11 @@ func TestDamagedCopyOutdatedMirror(t *testing.T) {
 		if g.status().Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
 			g.checkGuestReads(coldOffset, "friday")
 		}
-		if explanation := g.Must("vm", "explain", "db"); !strings.Contains(explanation, "has gone back in time") {
+		if events := g.Must("events"); !strings.Contains(events, "has gone back in time") {
+			return errors.New(events)
+		}
+		// The host may find the fault before or after its copy is promoted. The way on is the same.
+		if explanation := g.Must("vm", "explain", "db"); !strings.Contains(explanation, "volume recover data --from "+g.mirror.Name) {
 			return errors.New(explanation)
 		}
 		return nil

@@ -161,8 +161,11 @@ var errDeleted = diskError(errors.New("the file of the copy was deleted"))
 type mirrorFile struct{ *copyFile }
 
 func (f mirrorFile) isDeleted() bool {
-	var st unix.Stat_t
-	return unix.Fstat(f.fd, &st) == nil && st.Nlink == 0
+	isUnlinked := func(fd int) bool {
+		var st unix.Stat_t
+		return unix.Fstat(fd, &st) == nil && st.Nlink == 0
+	}
+	return isUnlinked(f.fd) || isUnlinked(int(f.label.Fd()))
 }
 
 func (f mirrorFile) Sync() error {

@@ -139,3 +139,19 @@ func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
 		return bytes.HasPrefix(r.mirror.content(), []byte("friday")) && r.isInSync()
 	})
 }
+
+// The error for a damaged key advises that.
+func TestReceiverFollowsANewKey(t *testing.T) {
+	r := newRig(t, testUser())
+	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
+	check(t, CreateLabel(r.mirror.dir, nil))
+	r.with(func() {
+		r.order = proto.CloneOf(r.order)
+		r.order.Version++
+		r.order.Peers[0].Key = r.mirror.report().Key
+	})
+
+	r.activate(r.startGuest()).write(0, "new")
+
+	await(t, "the mirror gets the write", func() bool { return bytes.HasPrefix(r.mirror.content(), []byte("new")) })
+}

@@ -234,8 +234,14 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 		isBegun         bool
 		retry, deadline <-chan time.Time
 	)
+	files := w.identifyFiles()
 	for {
 		order, isStopping := w.current()
+		// A receiver would keep writing to the old files, and showing the old key. The next one opens the present ones.
+		if now := w.identifyFiles(); now != files {
+			files = now
+			_ = sendPacket(c, command{Close: true}) // it fails only if the process has ended
+		}
 		if last != nil && !last.Ended && order != nil {
 			if isBegun = isBegun || last.Begun; !isBegun && !isStopping {
 				if isBegun = w.begin(c); !isBegun {
@@ -277,6 +283,20 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 			return false
 		}
 	}
+}
+
+// identifyFiles returns the inodes of the disk, the label and the key of a mirror. Those of a writer, and of missing files, are 0.
+func (w *worker) identifyFiles() (inodes [3]uint64) {
+	if !w.want.isMirror() || w.want.Dir == "" {
+		return inodes
+	}
+	for i, name := range []string{DiskFile, LabelFile, keyFile} {
+		var st unix.Stat_t
+		if unix.Lstat(filepath.Join(w.want.Dir, name), &st) == nil {
+			inodes[i] = st.Ino
+		}
+	}
+	return inodes
 }
 
 // sendOrder passes an order on. A receiver gets streams only afterwards.

@@ -103,7 +103,7 @@ var blames = []string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed",
 func (w *env) expectNoBlame() {
 	isUnclosed := map[string]bool{} // by the uid of the volume
 	for _, v := range world.SortedValues(w.Newest.Volumes) {
-		isUnclosed[v.Uid] = !w.hasCopy(v.Uid, hasSession) && w.hasCopy(v.Uid, func(c *blocks.Copy) bool { return !c.Label.GetClosed() })
+		isUnclosed[v.Uid] = !w.hasCopy(v.Uid, hasSession) && w.hasCopy(v.Uid, func(c *blocks.Copy) bool { return len(c.Label.GetLog().GetBitmap()) > 0 })
 	}
 	world.Observe(w.World, func(e mirrors.SessionEnded) { isUnclosed[e.UID] = isUnclosed[e.UID] || e.Err != nil })
 	world.Observe(w.World, func(e mirrors.SessionStarting) { // the simulated source of a live move does not wait for its session

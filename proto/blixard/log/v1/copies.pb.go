@@ -908,8 +908,6 @@ type CopyLabel struct {
 	Epoch *Incarnation `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The epoch of the session that tracks the copy's content.
 	Session *Incarnation `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	// That session has ended, and the copy was equal to the writer's.
-	Closed bool `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`
 	// The last epoch in which the copy was the writer; unset: never.
 	Wrote *Incarnation `protobuf:"bytes,4,opt,name=wrote,proto3" json:"wrote,omitempty"`
 	// All copies that may have been in the set at the end of that epoch, at most 8.
@@ -972,13 +970,6 @@ func (x *CopyLabel) GetSession() *Incarnation {
 		return x.Session
 	}
 	return nil
-}
-
-func (x *CopyLabel) GetClosed() bool {
-	if x != nil {
-		return x.Closed
-	}
-	return false
 }
 
 func (x *CopyLabel) GetWrote() *Incarnation {
@@ -1747,11 +1738,10 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"verifyTime\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xe4\x03\n" +
+	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xcc\x03\n" +
 	"\tCopyLabel\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x125\n" +
-	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x12\x16\n" +
-	"\x06closed\x18\x03 \x01(\bR\x06closed\x121\n" +
+	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x121\n" +
 	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x120\n" +
 	"\amembers\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\amembers\x12\x18\n" +
 	"\apartial\x18\x06 \x01(\bR\apartial\x12\x1d\n" +

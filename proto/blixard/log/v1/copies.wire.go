@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4891) + uint(4891-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4867) + uint(4867-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -934,9 +934,6 @@ func (x *CopyLabel) sizeWire() (n int) {
 	if x.Session != nil {
 		n += 1 + protowire.SizeBytes(x.Session.sizeWire())
 	}
-	if x.Closed {
-		n += 1 + 1
-	}
 	if x.Wrote != nil {
 		n += 1 + protowire.SizeBytes(x.Wrote.sizeWire())
 	}
@@ -1022,10 +1019,6 @@ func (x *CopyLabel) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 34)
 	}
-	if x.Closed {
-		i = putBool(b, i, x.Closed)
-		i = putVarint(b, i, 24)
-	}
 	if x.Session != nil {
 		{
 			end := i
@@ -1054,8 +1047,6 @@ func (x *CopyLabel) readWire(r reader) {
 		case 18:
 			r.require(x.Session == nil)
 			x.Session = readInto(new(Incarnation), r.nested())
-		case 24:
-			x.Closed = r.varint() != 0
 		case 34:
 			r.require(x.Wrote == nil)
 			x.Wrote = readInto(new(Incarnation), r.nested())
@@ -1089,7 +1080,6 @@ func (x *CopyLabel) shallow() *CopyLabel {
 	return &CopyLabel{
 		Epoch:         x.Epoch,
 		Session:       x.Session,
-		Closed:        x.Closed,
 		Wrote:         x.Wrote,
 		Members:       cloneList(x.Members),
 		Partial:       x.Partial,
@@ -1132,7 +1122,6 @@ func (x *CopyLabel) equal(y *CopyLabel) bool {
 	}
 	return x.Epoch.equal(y.Epoch) &&
 		x.Session.equal(y.Session) &&
-		x.Closed == y.Closed &&
 		x.Wrote.equal(y.Wrote) &&
 		x.Partial == y.Partial &&
 		x.SizeBytes == y.SizeBytes &&

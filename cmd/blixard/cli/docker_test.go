@@ -88,7 +88,7 @@ func TestRefusalsNameWhatWorks(t *testing.T) {
 }
 
 func TestBuildScriptPrintsUsage(t *testing.T) {
-	if out, err := exec.Command("../../../scripts/build", "--help").Output(); err != nil || !strings.HasPrefix(string(out), "scripts/build [DIR]") {
+	if out, err := exec.Command("../../../scripts/build", "--help").Output(); err != nil || !strings.HasPrefix(string(out), "scripts/build [--vms] [DIR]") {
 		t.Errorf("got %q, %v", out, err)
 	}
 }

@@ -1,0 +1,140 @@
+package mutants
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/blocks"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/drill"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about disks that misbehave.
+const (
+	savesLoser       = "the losing version of a region is saved"
+	keepsNewer       = "an older copy never replaces a newer one"
+	survivesBadBlock = "an unreadable block ends no guest"
+	findsDifferences = "a verification finds each difference, and no other"
+	keepsDiffering   = "a copy that differs is not deleted"
+	boundsStall      = "a slow mirror stalls a guest for 3 s at most"
+)
+
+// damageBugs are the bugs that only a misbehaving disk reveals, and those of the activity log.
+var damageBugs = []Mutant{
+	{Name: "RollbackUnnoticed", What: "a writer that has gone back in time is believed", Caught: []string{keepsNewer}, Harder: onlyDamage("CopyGoesBack")},
+	{Name: "NewerMirrorIgnored", What: "only the cluster notices that a writer has gone back in time", Caught: []string{keepsNewer}, Harder: onlyDamage("CopyGoesBack")},
+	{Name: "ShrunkFileBelieved", What: "a file that has shrunk is filled with zeros", Caught: losesWrites, Harder: onlyDamage("CopyShrinks")},
+	{Name: "WholeDiskReconciled", What: "all regions are reconciled after a crash, and none is saved", Caught: []string{savesLoser}, Harder: onlyDamage("CopyRots")},
+	{
+		Name: "DoubtNotSaved", What: "a mirror whose log is incomplete is overwritten without saving", Caught: []string{savesLoser},
+		Harder: onlyDamage("CopyRots", "CopyGoesBack"),
+	},
+	{Name: "MirrorRepairNotSaved", What: "a repair overwrites a mirror without saving", Caught: []string{savesLoser}, Harder: onlyDamage("CopyRots")},
+	{Name: "WriterRepairNotSaved", What: "a repair overwrites the writer without saving", Caught: []string{savesLoser}, Harder: onlyDamage("CopyRots")},
+	{Name: "ScrubDropsResult", What: "a scrub reports only the first chunk of each message", Caught: []string{findsDifferences}, Harder: onlyDamage("CopyRots")},
+	{Name: "DifferingCopyDeleted", What: "a retired mirror is deleted although it differs", Caught: []string{keepsDiffering}, Harder: onlyDamage("CopyRots")},
+	{Name: "RetiredUnverified", What: "a mirror is retired without a verification", Caught: []string{keepsDiffering}, Harder: onlyDamage("CopyRots")},
+	{Name: "BadBlockEndsSession", What: "a failed background read ends the session", Caught: []string{survivesBadBlock}, Harder: onlyDamage("BadBlock")},
+	{Name: "StaleDropRefused", What: "a mirror voids its Drop by changing its key", Caught: []string{boundsStall}, Story: resistDrop, Config: twoHosts},
+	{Name: "AnyAnswerCounts", What: "a mirror stays in the set while it answers anything", Caught: []string{boundsStall}, Harder: laggingMirror},
+	{
+		Name: "LogClearedEarly", What: "a clean end empties the activity log although a mirror is absent", Caught: losesWrites,
+		Story: missWholeSession, Config: twoHosts,
+	},
+	{Name: "DiscardNotLogged", What: "a discard gets no entry in the activity log", Caught: losesWrites, Story: crashAtFirstWrite, Config: twoHosts},
+}
+
+// onlyDamage returns worlds in which few things fail except disks, in the named ways.
+func onlyDamage(faults ...string) func(*sim.Config) {
+	return func(c *sim.Config) {
+		sim.Disks(c)
+		m := c.Mix
+		m.CopyFails = 0
+		m.Disaster = 0
+		m.Quorum = 0
+		m.Drill = ""
+		m.Maintenance = 0.3
+		m.Longest = 10 * time.Second
+
+		m.Weights = map[string]int{"PowerLoss": 1, "Drained": 1}
+		for _, name := range faults {
+			m.Weights[name] = 4
+		}
+	}
+}
+
+func laggingMirror(c *sim.Config) {
+	onlyDamage()(c)
+	c.Mix.Safety = 30 * time.Second
+	c.Mix.Drill = drill.Laggard
+}
+
+func (c copiedVM) fileOn(m *world.Machine) *blocks.Copy { return m.Volumes[c.volume().Uid].Blocks }
+
+// The block servers crash after the first write of a session, which only the writer has. The last session has emptied both logs.
+func crashAtFirstWrite(s *sim.Story) {
+	c := startCopiedVM(s)
+	for range 150 {
+		c.awaitSet(true)
+		s.MustDo(client.Stop, "a", nil)
+		s.Wait(5 * time.Second)
+
+		writer, mirror := c.fileOn(c.writer), c.fileOn(c.mirror)
+		s.MustDo(client.Start, "a", nil)
+		s.Until("a write", time.Minute, func() bool { return writer.Content() != mirror.Content() })
+		writer.KillBlockServers()
+		mirror.KillBlockServers()
+
+		s.MustDo(client.Restart, "a", nil)
+		s.Wait(5 * time.Second)
+	}
+	c.finish()
+}
+
+// A mirror stops answering, and its host reports another key every 5 ms.
+func resistDrop(s *sim.Story) {
+	c := startCopiedVM(s)
+	c.awaitSet(true)
+	s.AwaitRunning("a")
+	s.Heal()
+	session := c.fileOn(c.writer).Session
+	c.cutStreams()
+
+	report := logv1.Clone(c.fileOn(c.mirror).Report())
+	for lie := 0; c.volume().Copies[0].Mirror.InSync; lie++ {
+		if stall := session.Stall(); stall > 4*time.Second {
+			s.Fail(boundsStall, "the guest has waited %v", stall)
+		}
+
+		v, host := c.volume(), s.Newest.Nodes[c.mirror.ID].Host
+		report = logv1.Clone(report)
+		report.Key = fmt.Appendf(nil, "%032d", lie)
+		news := &logv1.VolumeNews{
+			Revision: math.MaxUint32, Sequence: host.VolumeSequence + uint64(lie) + 1,
+			Changed: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copies[0].Copy, SizeMib: v.Spec.SizeMib, Replication: report}},
+		}
+		s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+			NodeId: c.mirror.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: news,
+		}}})
+		s.Wait(5 * time.Millisecond)
+	}
+}
+
+// A mirror with an empty activity log is cut off during a whole session, so only the writer's log has what it lacks.
+func missWholeSession(s *sim.Story) {
+	c := startCopiedVM(s)
+	c.awaitSet(true)
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(10 * time.Second)
+
+	c.cutStreams()
+	s.MustDo(client.Start, "a", nil)
+	s.Wait(30 * time.Second)
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(10 * time.Second)
+	c.finish()
+}

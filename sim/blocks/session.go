@@ -44,6 +44,8 @@ type Guest interface {
 // Session is the block server of a writer, and implements replica.Effects.
 type Session struct {
 	Guest Guest // nil: none
+	// StartedAt is the time of StartSession.
+	StartedAt int64
 	// IsOpen is set when the guest may read. IsClosing is set by Close.
 	IsOpen, IsClosing bool
 	// Flushes counts the answered flushes. WaitingSince is the time of the oldest unanswered one, or 0.
@@ -81,6 +83,7 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 		c.file.sectors = max(c.file.sectors, c.Sectors)
 	}
 	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * SectorBytes), onEnd: onEnd}
+	s.StartedAt = c.Host.BootTime()
 	sized := c.config()
 	sized.HasGuest = guest != nil
 	c.Session, c.receiver = s, nil
@@ -88,6 +91,9 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 	s.call(func() { s.writer.Update(c.Order) })
 	return s
 }
+
+// Copy returns the writer's copy.
+func (s *Session) Copy() *Copy { return s.copy }
 
 func (s *Session) isRunning() bool { return s.copy.Session == s }
 

@@ -107,7 +107,7 @@ func (s *stream) handle(m replica.Message) bool {
 	if garbled && host.Random().IntN(2) == 0 {
 		m = chance.Pick(host.Random(), invalidMessages...)
 	}
-	s.target.file.sender = s.session.copy
+	s.target.file.sender = s.session
 	ack, err := s.accepted.Handle(m)
 	s.target.file.sender = nil
 	if s.target.recordResult(err, m.Kind >= replica.Flush); err != nil {

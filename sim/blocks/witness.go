@@ -17,8 +17,8 @@ type Witness interface {
 // Overwrite is a sector that gets the value of another copy.
 type Overwrite struct {
 	Target *Copy
-	// Source is the writer of the stream, or nil if the target is the writer.
-	Source   *Copy
+	// Source is the session of the stream, which may have ended. It is nil if the target is the writer.
+	Source   *Session
 	Sector   int
 	Old, New uint32
 }

@@ -41,6 +41,8 @@ type copyHistory struct {
 	rounds []int64
 	// completeAt is when the copy was first seen intact, and in the set; 0: not yet, or it has shrunk since.
 	completeAt int64
+	// wentBackAt is when the last rollback has ended the block servers.
+	wentBackAt int64
 	// isNewer is set once a session has opened on a clearly older copy.
 	isNewer bool
 	// twin is the same copy on the clone of the host, or on its original.
@@ -77,7 +79,11 @@ func (ck *damageChecker) subscribe(w *env) {
 	*ck = damageChecker{copies: map[*blocks.Copy]*copyHistory{}, volumes: map[string]*volumeHistory{}}
 
 	on(w, func(e mirrors.Shrinking) { ck.historyOf(e.Volume.Blocks).shrink() })
-	on(w, func(e mirrors.GoingBack) { ck.historyOf(e.Volume.Blocks).goBack(e.To) })
+	on(w, func(e mirrors.GoingBack) {
+		h := ck.historyOf(e.Volume.Blocks)
+		h.wentBackAt = w.Now
+		h.goBack(e.To)
+	})
 	on(w, func(e mirrors.Cloned) { ck.onClone(w, e) })
 	on(w, func(e mirrors.Replaced) {
 		ck.volume(e.Volume.UID).isReplaced = true
@@ -238,15 +244,30 @@ func (ck *damageChecker) onStream(w *env, mirror *blocks.Copy) {
 	ck.leaveTwinBehind(w, h)
 }
 
-// noteRefills ends the exemption of each damaged mirror that has all writes again. Without a new stream, an answer
-// from before the fault could still acknowledge a lost write.
+// noteRefills ends the exemption of each damaged mirror that has all writes again. That includes the
+// unacknowledged ones, because the mirror's answer from before the fault may still complete a flush.
 func (ck *damageChecker) noteRefills(w *env, uid string) {
 	for _, c := range w.filesOf(uid) {
 		h := ck.historyOf(c)
-		if ck.mayLackWrites(c) && h.hasStream && !c.Label.GetPartial() && c.Ledger.Lacks(c) == "" {
-			h.isRefilled = true
+		if !ck.mayLackWrites(c) || !h.hasStream || c.Label.GetPartial() || c.Ledger.Lacks(c) != "" {
+			continue
 		}
+		h.isRefilled = !slices.ContainsFunc(w.filesOf(uid), func(writer *blocks.Copy) bool {
+			return writer.Session != nil && !haveSameWrites(writer.Content(), c.Content())
+		})
 	}
+}
+
+func haveSameWrites(a, b blocks.Content) bool {
+	return slices.EqualFunc(a[:], b[:], func(x, y uint32) bool { return x == y || blocks.IsRotten(x) || blocks.IsRotten(y) })
+}
+
+// hasDamagedDisk reports whether a fault has taken writes from a file that a guest has open.
+func (ck *damageChecker) hasDamagedDisk(g *world.Guest) bool {
+	return slices.ContainsFunc(g.Mounts, func(c *logv1.VolumeConfig) bool {
+		file := g.Machine.Volumes[c.Volume.Uid]
+		return file != nil && ck.mayLackWrites(file.Blocks)
+	})
 }
 
 // setOf returns the histories of the copies in the set, or nil if the cluster has replaced the session of a writer.
@@ -329,10 +350,19 @@ func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 	}
 }
 
+// sourceOf returns the history of the data that a session has sent. The session may be nil. The last messages of one that
+// a rollback has ended are not outdated.
+func (ck *damageChecker) sourceOf(s *blocks.Session) *copyHistory {
+	if s == nil || s.StartedAt < ck.historyOf(s.Copy()).wentBackAt {
+		return &copyHistory{}
+	}
+	return ck.historyOf(s.Copy())
+}
+
 // checkOverwrite checks a sector that gets the value of another copy.
 func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	w.checks["damage"]++
-	source, target := ck.historyOf(e.Source), ck.historyOf(e.Target)
+	source, target := ck.sourceOf(e.Source), ck.historyOf(e.Target)
 
 	if target.isNewer || target.isClearlyNewer(source) {
 		w.FailRun(keepsNewer, "volume %s: sector %d on %s has %x, and gets %x from a copy that has lost later writes",

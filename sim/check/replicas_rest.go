@@ -77,11 +77,14 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 }
 
 // awaitsOtherVolume reports whether a VM that holds a volume has another one that needs a recovery. Their copies
-// belong on the same hosts, so the cluster changes none of them.
+// belong on the same hosts, so the cluster changes none of them. The restore of a snapshot waits for that volume too,
+// and keeps all mirrors outside the set meanwhile.
 func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) bool {
 	for vm := range state.VolumeUses(v.Uid) {
 		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
-			return state.Volume(h.Volume).GetReplication().GetSearching() && w.awaitsRecovery(state.Volume(h.Volume))
+			other := state.Volume(h.Volume)
+			isWaiting := other.GetReplication().GetSearching() || v.Replication.Restoring
+			return isWaiting && w.awaitsRecovery(other)
 		}) {
 			return true
 		}

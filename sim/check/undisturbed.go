@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// undisturbedChecker checks that a host stops a VM that should run only for a shutdown, or after
+// undisturbedChecker checks that a host stops a VM that should run only for a shutdown, for a damaged disk, or after
 // enough consecutive failed probes. A daemon restart, an old message, a new epoch or a pause of the host
 // must not stop it. A shim that has read a later deadline must move its timer.
 type undisturbedChecker struct{}
@@ -28,7 +28,7 @@ func (ck *undisturbedChecker) onAction(w *env, m *world.Machine, a vmm.Action) {
 	if a.Verb != vmm.Stop && a.Verb != vmm.Kill || !g.Ready || d.HandedOver != 0 || g.Dying || g.Instance != a.Instance {
 		return
 	}
-	if m.ShutdownSince(g.ForkedAt) {
+	if m.ShutdownSince(g.ForkedAt) || w.damage.hasDamagedDisk(g) {
 		return
 	}
 	// A daemon that was paused may have missed that the guest became ready.

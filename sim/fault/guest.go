@@ -96,7 +96,7 @@ func (f GuestDiskFull) inject(w *target) bool {
 	g.DiskFull = true
 	g.Machine.NotifyChange(s.Dir)
 	w.undoAfter(f, f.For, func() {
-		if g.DiskFull {
+		if g.DiskFull && s.Dir.Guest == g {
 			g.Resume()
 			g.Machine.NotifyChange(s.Dir)
 		}

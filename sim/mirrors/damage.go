@@ -127,9 +127,6 @@ func (d Disk) BreakSector(sector int) (mend func()) {
 	return func() { c.SetUnreadable(sector, false) }
 }
 
-// KillBlockServers ends the session or the receiver of the file. Messages that are under way are lost.
-func (d Disk) KillBlockServers() { d.file.volume.Blocks.KillBlockServers() }
-
 // SetDelay sets the time that the disk takes for each message of a stream, and for each sync of a session.
 func (d Disk) SetDelay(delay time.Duration) {
 	d.trace("takes %v for each request", delay)

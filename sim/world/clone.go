@@ -3,6 +3,7 @@ package world
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/sorted"
 )
@@ -39,11 +40,11 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	c.PowerOn()
 }
 
-// EndClone wipes the host or its clone c: the one whose boot id the cluster has not recorded.
+// EndClone wipes the host or its clone c: the one of which the cluster has recorded no boot.
 func (m *Machine) EndClone(c *Machine) {
 	w := m.w
 	loser := c
-	if w.Newest.Nodes[c.ID].GetHost().GetBootId() == c.BootID {
+	if c.isRecorded() {
 		loser = m
 	}
 	w.machinesByID[c.ID] = slices.DeleteFunc(w.machinesByID[c.ID], func(m *Machine) bool { return m == loser })
@@ -54,4 +55,10 @@ func (m *Machine) EndClone(c *Machine) {
 	}
 	w.byAddress[m.listenAddress], w.byAddress[c.listenAddress] = m, c
 	c.CloneOf = nil
+}
+
+// isRecorded reports whether the cluster has recorded a boot of this machine for its node, maybe an earlier one.
+func (m *Machine) isRecorded() bool {
+	machine, _, _ := strings.Cut(m.BootID, "-")
+	return strings.HasPrefix(m.w.Newest.Nodes[m.ID].GetHost().GetBootId(), machine+"-")
 }

@@ -127,7 +127,11 @@ func (d *Daemon) setVolumeOrders(a vmm.Action) {
 	if a.Revision >= d.volumeOrders.Revision {
 		d.volumeOrders = a
 		after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
-		if slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil }) && after%8 != 0 {
+
+		// A guest may wait for the orders of a copy, so only a faulty host is sometimes slow with them.
+		hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil })
+		isSlow := after%8 == 0 && d.Machine.w.Phase != Healed
+		if hasCopies && !isSlow {
 			after /= 40
 		}
 		d.ScheduleReconcile(after)

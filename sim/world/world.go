@@ -201,7 +201,7 @@ func (w *World) ByID(id uint64) *Machine {
 			continue
 		}
 		// Among clones with the same id, prefer the one whose boot id the cluster has recorded.
-		if found == nil || w.Newest.Nodes[id].GetHost().GetBootId() == m.BootID {
+		if found == nil || m.isRecorded() {
 			found = m
 		}
 	}

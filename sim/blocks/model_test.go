@@ -342,7 +342,7 @@ func (m *model) checkEqual() {
 	m.runFor(10 * time.Second)
 
 	for _, h := range m.hosts {
-		isUnreadable := slices.Contains(h.copy.file.isUnreadable[:m.writer.copy.Session.size/sectorBytes], true)
+		isUnreadable := slices.Contains(h.copy.file.isUnreadable[:m.writer.copy.Session.size/SectorBytes], true)
 		if h.verification != nil || len(h.differences) > 0 || isUnreadable {
 			m.fail(fmt.Sprintf("copy %d has the verification %v, the differences %v, and unreadable sectors: %t", h.node, h.verification, h.differences, isUnreadable))
 		}

@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -68,6 +69,10 @@ var copyBugs = []Mutant{
 		Name: "CopyBackStopsGuest", What: "a guest is stopped for a volume that only its next start needs", Caught: []string{undisturbed},
 		Story: loseAttachedVolume, Config: twoHosts,
 	},
+	{
+		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoCopies, placed},
+		Story: hangWriters, Config: twoHostsSlowDeaths,
+	},
 	{Name: "CopiedVMWaits", What: "a VM with a second copy keeps the long lease", Caught: []string{"a failover takes one lease"}, Harder: copiesAndFailover},
 	{Name: "MirrorLacksBuild", What: "a host with a copy does not fetch the Nix build", Caught: []string{atRest}, Harder: sim.Copies},
 	{Name: "FlakeVolumeMadeAgain", What: "the volumes of a flake are empty when they get copies", Caught: []string{newestBytes}, Harder: sim.Copies},
@@ -92,6 +97,12 @@ func copiesAndFailover(c *sim.Config) {
 
 // twoHosts has a server and two other hosts, and a long lease that stories can wait for.
 var twoHosts = sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 20_000}}
+
+// twoHostsSlowDeaths is like twoHosts, and a killed guest runs on for a random part of the kill time.
+var twoHostsSlowDeaths = sim.Config{
+	Servers: 1, Hosts: 2, Settings: twoHosts.Settings,
+	Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, SlowKill: 1}},
+}
 
 // copiedVM is a VM with one disk, and a copy of it on the other host of twoHosts.
 type copiedVM struct {
@@ -190,6 +201,23 @@ func failAtClose(s *sim.Story) {
 	s.ArmFailpoint(c.mirror, "CopyFails")
 	s.MustDo(client.Stop, "a", nil)
 	s.Wait(time.Minute)
+	c.finish()
+}
+
+// The disk under the VM hangs repeatedly, so the VM goes back and forth between its two hosts.
+func hangWriters(s *sim.Story) {
+	c := startCopiedVM(s)
+	for range 6 {
+		c.awaitSet(true)
+		_, hung := s.AwaitRunning("a")
+
+		s.Inject(fault.HostHung{Node: hung.Number(), For: 2 * time.Minute})
+		s.Until("the VM runs on the other host", 2*time.Minute, func() bool {
+			_, host := s.Running("a")
+			return host != nil && host != hung
+		})
+		s.Wait(2 * time.Minute)
+	}
 	c.finish()
 }
 

@@ -112,7 +112,9 @@ func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 // IsOtherFile reports whether a host has another file of a volume than the copy in the record.
 func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 	// A host that fails to read the id of a file reports 0. That file may be the last current copy.
-	isUnidentified := r.Copy == 0 && r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
+	// A disk that hangs or is full adds its fault to such a report, and says nothing about the file.
+	lacksData := r.Fault == shrunk || r.Fault == outdated
+	isUnidentified := r.Copy == 0 && r.Error != "" && !lacksData
 	return !r.Absent && r.Copy != c.Copy && !isUnidentified
 }
 

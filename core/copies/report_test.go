@@ -71,6 +71,12 @@ func TestMirrorWithFault(t *testing.T) {
 			s.want("is being removed", On(s.volume, bee).Removing, false)
 			s.wantEvents("CopyFailed bee")
 		},
+		"one whose id can't be read is kept when its disk hangs": func(s *scene) {
+			On(s.volume, bee).Copy = 7
+			s.report(bee, &logv1.VolumeReport{Error: "why", Fault: logv1.FileFault_FILE_FAULT_HUNG})
+			s.want("is being removed", On(s.volume, bee).Removing, false)
+			s.wantEvents("CopyFailed bee")
+		},
 		"a full one is left to the session": func(s *scene) {
 			s.report(bee, faulty(logv1.FileFault_FILE_FAULT_FULL))
 			s.want("set", InSet(s.volume), []uint64{ant, bee, cat})

@@ -214,10 +214,15 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 	var found uint64
 	for _, name := range n.VolumesOn(id) { // accounted beside VMs
 		u.disk += fit.ReservedMiB(n.Volumes[name], n.Volumes[name].Spec.SizeMib)
-		found += ck.foundMiB(w, n.Volumes[name])
+		found += ck.foundMiB(w, n.Volumes[name], id)
 	}
 	for v, c := range n.CopiesOn(id) { // any order: a sum
 		u.disk += fit.ReservedMiB(v, c.SizeMib)
+
+		// A found writer stays on its host when another copy is promoted.
+		if last := w.BeforeDisaster.Volumes[v.Name]; last.GetUid() == v.Uid && last.NodeId == id && last.Copy == c.Copy {
+			found += min(ck.foundMiB(w, v, id), fit.ReservedMiB(v, c.SizeMib))
+		}
 	}
 	decided, before := u.disk-found, ck.lastDisk[id]
 	ck.lastDisk[id] = decided
@@ -237,14 +242,14 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 	}
 }
 
-// foundMiB returns how much of a volume came to its host between the backup and the restore.
-func (ck *capacityChecker) foundMiB(w *env, v *logv1.ClusterVolume) uint64 {
+// foundMiB returns how much of a volume came to a host between the backup and the restore.
+func (ck *capacityChecker) foundMiB(w *env, v *logv1.ClusterVolume, node uint64) uint64 {
 	last := w.BeforeDisaster.Volumes[v.Name]
-	if last.GetNodeId() != v.NodeId && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == v.NodeId }) {
+	if last.GetNodeId() != node && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == node }) {
 		return 0
 	}
 	mib := fit.ReservedMiB(v, min(v.Spec.SizeMib, last.Spec.SizeMib))
-	if saved := ck.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
+	if saved := ck.backupVolumes[v.Name]; saved.GetNodeId() == node {
 		mib -= min(mib, fit.ReservedMiB(v, saved.Spec.SizeMib))
 	}
 	return mib

@@ -29,8 +29,8 @@ type damageChecker struct {
 // volumeHistory is what has happened to all copies of a volume.
 type volumeHistory struct {
 	lastRoundAt, lastWriteAt int64
-	// isReplaced is set once a user has restored a snapshot, which writes the cold sectors too.
-	isReplaced bool
+	// hasColdWrites is set once a user has restored a snapshot or filled an unreadable cold sector, which writes that region.
+	hasColdWrites bool
 	// hasLostWrites is set once a session has begun on a copy that had gone back in time.
 	hasLostWrites bool
 }
@@ -86,7 +86,7 @@ func (ck *damageChecker) subscribe(w *env) {
 	})
 	on(w, func(e mirrors.Cloned) { ck.onClone(w, e) })
 	on(w, func(e mirrors.Replaced) {
-		ck.volume(e.Volume.UID).isReplaced = true
+		ck.volume(e.Volume.UID).hasColdWrites = true
 		ck.forgetHistory(w, e.Volume.UID)
 	})
 	on(w, func(e mirrors.StreamAccepted) { ck.onStream(w, e.Mirror) })
@@ -370,7 +370,7 @@ func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	}
 
 	// A mirror that is being filled has nothing to lose, and nothing can save an unreadable value.
-	isCold := e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).isReplaced
+	isCold := e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).hasColdWrites
 	isFilled := e.Source != nil && target.completeAt == 0
 	if isCold && !isFilled && !e.Target.IsUnreadable(e.Sector) && !e.Target.HasSaved(e.Sector, e.Old) {
 		w.FailRun(savesLoser, "volume %s: no guest writes sector %d. On %s it has %x, which is not saved, and gets %x",
@@ -382,6 +382,9 @@ func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	if isAccepted && e.Target.IsUnreadable(e.Sector) {
 		w.CountEvent("UnreadableFilled")
 		e.Target.Ledger.Permit(e.Sector, e.New)
+		if isCold {
+			ck.volume(e.UID).hasColdWrites = true
+		}
 	}
 
 	// A rollback that looks like a power cut spreads to the mirrors, before the session opens.

@@ -127,7 +127,11 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	isOtherFile := IsOtherFile(c, r) || (!r.Absent && r.Arriving)
 	if hasVanished || isOtherFile {
 		e.remove(c) // a host removes only the file with this id
-		e.addEvent("CopyLost", c.NodeId, text.CopyLost)
+		if hasVanished {
+			e.addEvent("CopyLost", c.NodeId, text.CopyLost)
+		} else {
+			e.addEvent("CopyLost", c.NodeId, text.CopyInTheWay)
+		}
 		return
 	}
 

@@ -38,6 +38,7 @@ var (
 	CopyDropped  = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
 	CopyFailed   = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
 	CopyFound    = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
+	CopyInTheWay = define("CopyInTheWay", "%[2]s gets no copy of %[1]s, because it has another file of that volume: 'blixard disk list --left'", "")
 	CopyLost     = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
 	CopyPlanned  = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")
 	CopyPromoted = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")

@@ -352,7 +352,7 @@ func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLe
 		return nil, err
 	}
 	if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", fmt.Sprintf("%s is a directory and can't become a volume", d.Id),
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", fmt.Sprintf("%s is a directory or an archive, and can't become a volume", d.Id),
 			fmt.Sprintf("copy its files from %s on %s", d.Path, d.Node))
 	}
 	spec := &logv1.VolumeSpec{SizeMib: d.SizeMib, Format: d.Format}

@@ -223,7 +223,7 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		}
 		reason := "the cluster has no record of this volume"
 		if r.Replication.GetLabel().GetWrote() != nil {
-			reason = "an earlier writer of this volume, which may have writes that the present one lacks"
+			reason = "an earlier writer of this volume, which may be older or newer than the present one: see 'blixard events'"
 		}
 		if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
 			reason += "; " + ErrShrunk.Error()

@@ -238,7 +238,7 @@ func TestVerifyVolume(t *testing.T) {
 	t.Run("fails on a difference, which others show too", func(t *testing.T) {
 		c := newRottenCluster(t)
 		const advice = "blixard volume repair data --from HOST"
-		c.match(c.run(failure.ExitError, &trigger{}, "volume verify data"), "n2 differs from the writer on n1 within 1Mi", advice)
+		c.match(c.run(failure.ExitError, &trigger{}, "volume verify data"), "n2 differs from the writer on n1 within 1.0 MiB", advice)
 		c.want("volume list", `n2 \(differs\)`, advice)
 		c.want("vm explain db", advice)
 	})

@@ -122,10 +122,10 @@ func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
 	r := v.Status.Replication
 	source := copyOn(r, c.From)
 	if !source.GetCurrent() {
-		return fmt.Sprintf("the blocks that %s can't read get the version of %s, which may be outdated", v.Status.Node, c.From)
+		return fmt.Sprintf("the blocks that %s can't read would get the version of %s, which may be outdated", v.Status.Node, c.From)
 	}
 
-	consequence := fmt.Sprintf("the regions that differ are saved and overwritten on %s", strings.Join(c.overwrittenHosts(r), " and "))
+	consequence := fmt.Sprintf("the regions that differ would be saved and overwritten on %s", strings.Join(c.overwrittenHosts(r), " and "))
 	if len(source.Differences) == 0 {
 		return consequence
 	}
@@ -134,7 +134,7 @@ func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
 	if users := v.Status.Users; len(users) == 1 {
 		guest = users[0].Vm
 	}
-	return consequence + ", and " + guest + " restarts if it is running"
+	return consequence + ", and " + guest + " would restart if it is running"
 }
 
 // overwrittenHosts returns the hosts whose current copies may differ from the chosen one.

@@ -254,11 +254,16 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	}
 	tab := volumeTable(stopped, all.GetVolumes()...)
 	for _, v := range all.GetVolumes() {
-		tab.Notes = append(tab.Notes, vmview.FaultNotes(v.GetName(), v.GetStatus().GetReplication())...)
+		r := v.GetStatus().GetReplication()
+		tab.Notes = append(tab.Notes, vmview.FaultNotes(v.GetName(), r)...)
+		if has := len(r.GetCopies()); has > 0 && has < int(r.WantedCopies) && !r.Searching {
+			tab.Notes = append(tab.Notes, vmview.ShortageNote(v.GetName(), r))
+		}
 	}
 	for _, v := range all.GetUnknownVolumes() {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s/%s NAME' adds it to the cluster",
-			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetNode(), v.GetId()))
+		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %[1]s/%[2]s NAME' adds it to the cluster, "+
+			"and 'blixard disk delete %[1]s/%[2]s' deletes it",
+			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes())))
 	}
 	return s.Print(all, tab)
 }

@@ -73,11 +73,16 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. 'blixard volume recover %[2]s --from %s' continues without the newest ones",
 			all[0].Node, volume, all[outdated].Node))
 	case len(all) < int(r.WantedCopies):
-		notes = append(notes, fmt.Sprintf("%s should have %d copies, and has %d. Each copy needs a host that could run its VM, "+
-			"with enough space and without a left-behind disk of the volume (blixard disk list --left)",
-			volume, r.WantedCopies, len(all)))
+		notes = append(notes, ShortageNote(volume, r))
 	}
 	return notes
+}
+
+// ShortageNote returns the note for a volume that has no host for one of its copies.
+func ShortageNote(volume string, r *blixardv1.Replication) string {
+	return fmt.Sprintf("%s should have %d copies, and has %d. Each copy needs a host that could run its VM, "+
+		"with enough space and without a left-behind disk of the volume (blixard disk list --left)",
+		volume, r.WantedCopies, len(r.Copies))
 }
 
 // FaultNotes returns a line for each copy of a volume that differs, makes no progress or has gone back in time.
@@ -100,7 +105,7 @@ func FaultNotes(volume string, r *blixardv1.Replication) (notes []string) {
 
 // DifferenceText returns the predicate of a sentence about a copy with differences.
 func DifferenceText(r *blixardv1.Replication, c *blixardv1.VolumeCopy) string {
-	return fmt.Sprintf("differs from the writer on %s within %s", r.Copies[0].Node, output.Size(resource.DifferingBytes(c)))
+	return fmt.Sprintf("differs from the writer on %s within %s", r.Copies[0].Node, output.Bytes(resource.DifferingBytes(c)))
 }
 
 // obstacleText returns the predicate of a sentence that names the obstacle of a copy and what happens next, or "".

@@ -123,3 +123,41 @@ func (w *Writer) getsWrites(l *link) bool {
 	}
 	return l.counted || (!l.peer.Queued && !w.isLagging(l))
 }
+
+// ownFlow limits the unsynced data of the local file in the same way. Otherwise one sync of a slow disk could take so
+// long that the disk passes for a hung one. Its fields count bytes since the start of the session.
+type ownFlow struct {
+	written, requested, synced uint64
+	syncs                      []ownSync // unanswered
+	meter                      meter
+}
+
+type ownSync struct{ number, written uint64 }
+
+func (f *ownFlow) noteRequested(number uint64) {
+	f.requested = f.written
+	f.syncs = append(f.syncs, ownSync{number, f.written})
+}
+
+func (f *ownFlow) noteSynced(number uint64) {
+	for len(f.syncs) > 0 && f.syncs[0].number <= number {
+		f.meter.present += f.syncs[0].written - f.synced
+		f.synced = f.syncs[0].written
+		f.syncs = f.syncs[1:]
+	}
+}
+
+// ownLimit returns how many bytes the local file may have unsynced. No deadline is as short as Timeout here, so the
+// least limit is higher than a mirror's.
+func (w *Writer) ownLimit() uint64 {
+	return max(w.own.meter.present+w.own.meter.previous, 16*w.config.MinUnsynced)
+}
+
+func (w *Writer) hasOwnRoom() bool { return w.own.written-w.own.synced < w.ownLimit() }
+
+// syncIfDue syncs the local file before its limit is reached.
+func (w *Writer) syncIfDue() {
+	if w.phase == open && w.own.written-w.own.requested > w.ownLimit()/4 {
+		w.syncFile()
+	}
+}

@@ -86,6 +86,7 @@ type pair struct {
 	// The mirror handles so many bytes a second, if speed is not 0. Each message takes at least messageTime.
 	speed, messageTime int64
 	busyUntil          int64
+	isOwnDiskBusy      bool // no sync of the writer ends
 	isCut              bool
 
 	writer   *Writer
@@ -218,7 +219,7 @@ func (p *pair) deliver() {
 
 	for !p.isEnded {
 		switch {
-		case len(p.syncs) > 0:
+		case len(p.syncs) > 0 && !p.isOwnDiskBusy:
 			number := p.syncs[0]
 			p.syncs = p.syncs[1:]
 			p.writer.Synced(number)

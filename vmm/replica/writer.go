@@ -77,6 +77,7 @@ type Writer struct {
 	lastFlush uint64 // the number of the newest flush, or of Close
 	lastMark  uint64
 
+	own         ownFlow
 	checkpoints checkpoints
 	fetches     []*fetch
 	healed      []*logv1.CopyID
@@ -188,7 +189,7 @@ func (w *Writer) begin() {
 
 // CanWrite reports whether the guest may write length bytes now. The result changes only in other calls of the Writer.
 func (w *Writer) CanWrite(length uint64) bool {
-	if w.phase != open {
+	if w.phase != open || !w.hasOwnRoom() {
 		return false
 	}
 	return !slices.ContainsFunc(w.links, func(l *link) bool { return w.getsWrites(l) && !w.hasRoom(l, length) })
@@ -206,6 +207,7 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 	}
 	w.checkpoints.noteWrite(offset, length, w.config.Region)
 	w.outdateFetches(offset, length)
+	w.own.written += max(uint64(len(data)), w.config.Block)
 
 	err := w.file.Write(offset, length, data)
 	for _, l := range w.links {
@@ -249,6 +251,7 @@ func (w *Writer) nextNumber() uint64 {
 // syncFile starts to make all writes so far durable in the local file, and returns their number.
 func (w *Writer) syncFile() uint64 {
 	number := w.nextNumber()
+	w.own.noteRequested(number)
 	w.effects.Sync(number)
 	return number
 }
@@ -259,6 +262,7 @@ func (w *Writer) Synced(number uint64) {
 		return
 	}
 	w.synced = max(w.synced, number)
+	w.own.noteSynced(number)
 	if w.phase == syncing {
 		w.begin()
 	}
@@ -296,6 +300,7 @@ func (w *Writer) Tick(now int64) {
 	elapsed := float64(min(now-w.now, second)) / float64(second)
 	w.allowance = min(w.allowance+int64(float64(rate)*elapsed), max(rate/4, 1))
 	w.now = now
+	w.own.meter.advance(now)
 
 	for _, l := range w.links {
 		l.meter.advance(now)
@@ -337,6 +342,7 @@ func (w *Writer) step() {
 		w.effects.Open()
 	}
 	w.takeCheckpoints()
+	w.syncIfDue()
 	for _, l := range w.links {
 		w.feed(l)
 	}

@@ -600,3 +600,21 @@ func TestLogOfALostHistoryIsNotBelieved(t *testing.T) {
 	p.wantContent(old, old)
 	p.wantSaved(p.mirror, "0:fr")
 }
+
+// One sync of all that a guest can put into the cache would take so long that the disk passes for a hung one.
+func TestSlowDiskUnderTheWriterSlowsTheGuest(t *testing.T) {
+	p, data := startLargePair(t, 4)
+	p.isOwnDiskBusy = true
+
+	written := 0
+	for ; written < 100 && p.writer.CanWrite(mib); written++ {
+		p.write(0, data)
+		p.step()
+	}
+	if written > 17 {
+		t.Errorf("the guest has written %d MiB that its disk has not synced", written)
+	}
+
+	p.isOwnDiskBusy = false
+	p.write(0, data)
+}

@@ -79,7 +79,8 @@ type file struct {
 
 func (f *file) Size() (uint64, error) { return uint64(f.sectors * SectorBytes), nil }
 
-func (f *file) DropCache(offset, length uint64) { f.checkRange(offset, length) }
+// DropCache accepts a range beyond the end of a file that has shrunk, as the kernel does.
+func (f *file) DropCache(offset, length uint64) {}
 
 func (f *file) LoadLabel() (*logv1.CopyLabel, error) { return f.owner.Label, nil }
 

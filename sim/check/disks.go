@@ -25,6 +25,8 @@ type disksChecker struct {
 	deleted   map[string]bool          // uids of VMs that their users have deleted
 	revived   map[string]bool          // uids of VMs that were deleted after the backup of a restored cluster
 
+	originals map[*world.Machine]*world.Machine // of the clones
+
 	// After a restore:
 	known    map[string]bool   // uids of disks that are in the backup, or that a host has reported in time
 	found    map[string]uint64 // by the uid of a disk: the node that has reported its newest bytes in time
@@ -55,6 +57,8 @@ const (
 
 func (ck *disksChecker) subscribe(w *env) {
 	*ck = newDisksChecker()
+	ck.originals = map[*world.Machine]*world.Machine{}
+	on(w, func(e world.MachineCloned) { ck.originals[e.Clone] = e.Clone.CloneOf })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.DisksWritten) { ck.recordWrites(e.Machine, e.Dir) })
@@ -96,7 +100,9 @@ func (ck *disksChecker) onGuestStart(w *env, g *world.Guest) {
 			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s",
 				g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, uid)
 		}
-		if ok && was.data != disk.Data && (was.uid == disk.UID || !ck.gaveUp[was.uid]) && !ck.isUntraceable(w, was) {
+		// A clone that gets the leases has the disks of an earlier moment (docs/cluster.md).
+		isOldClone := ok && was.machine == ck.originals[g.Machine] && was.node == g.Machine.ID
+		if ok && !isOldClone && was.data != disk.Data && (was.uid == disk.UID || !ck.gaveUp[was.uid]) && !ck.isUntraceable(w, was) {
 			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s",
 				g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, was.data, was.machine.Name)
 		}

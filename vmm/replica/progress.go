@@ -31,7 +31,8 @@ func (l *link) noteProgress(now int64) {
 
 // watchProgress follows each tick.
 func (w *Writer) watchProgress(l *link) {
-	if l.up && l.peer.Queued {
+	// Neither wait is the mirror's fault.
+	if l.up && (l.peer.Queued || !l.blocked.isEmpty()) {
 		l.resetProgress(w.now)
 	}
 	// The writes during a long absence must not count against the mirror when it is back.

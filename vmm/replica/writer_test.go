@@ -345,8 +345,14 @@ func TestUnreadableBlockWithoutASourceEndsNoGuest(t *testing.T) {
 	}
 
 	p.peer.FillsUnreadable = true
+	p.messageTime = tick
 	p.reorder()
-	p.awaitInSync()
+	p.await("the mirror joins the set", func() bool {
+		if p.condition() == logv1.CopyCondition_COPY_CONDITION_TOO_SLOW {
+			t.Fatal("the wait for the writer's block counts against the mirror")
+		}
+		return p.peer.InSync
+	})
 	p.wantContent("nnnnnnnbnccc", "nnnnnnnbnccc")
 }
 

@@ -20,7 +20,7 @@ var directWrites = []string{"os.WriteFile", "os.Create", "os.Rename", "os.O_TRUN
 // mayWriteDirectly lists the files that may use directWrites, as patterns for matchesAny.
 var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/durable/*", "implements the one way"},
-	{"sim/* cmd/blixard-sim/* rpc/rpctest/* vmm/driver/fakevmm/* vmm/hosttest/*", "are tools and fakes for tests"},
+	{"sim/* cmd/blixard-sim/* rpc/rpctest/* vmm/driver/fakevmm/* vmm/hosttest/* vmm/testtier/*", "are tools and fakes for tests"},
 	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/*", "run in guests"},
 	{"vmm/isolate/cgroup/* vmm/nix/keeper.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/process.go", "write to the kernel's control files"},
 	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},

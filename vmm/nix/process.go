@@ -182,7 +182,8 @@ func (b *Builder) explainFailure(ctx context.Context, c command, v *stderrTail, 
 	}
 	code := exit.ExitCode()
 	switch {
-	case c.memoryMiB > 0 && v.containsAny("out of memory", "bad_alloc", "cannot allocate memory"):
+	// Nix reports a stack that can't grow as an overflow. For a real recursion it names its max-call-depth instead.
+	case c.memoryMiB > 0 && v.containsAny("out of memory", "bad_alloc", "cannot allocate memory", "stack overflow (possible"):
 		return fmt.Errorf("%w: %s used more than %d MiB; make its imports smaller, or raise the limit of this host",
 			ErrMemory, c.what, c.memoryMiB)
 	case v.containsAny("no space left on device", "database or disk is full", "disk quota exceeded"):

@@ -45,10 +45,7 @@ func (w *Writer) takeCheckpoints() {
 		return
 	}
 
-	if c.pending != nil {
-		if w.synced < c.syncedBy {
-			return
-		}
+	if c.pending != nil && w.synced >= c.syncedBy {
 		checkpoint := c.pending
 		c.pending = nil
 		w.storeCheckpoint(checkpoint)
@@ -60,6 +57,14 @@ func (w *Writer) takeCheckpoints() {
 		return
 	}
 	c.nextAt = w.now + checkpointInterval
+
+	// A slow disk delays the next checkpoint, but must not delay the confirmation of the last one.
+	if c.pending != nil {
+		if w.phase == open && w.label.Checkpoint != nil {
+			w.storeCheckpoint(w.label.Checkpoint)
+		}
+		return
+	}
 
 	newest := w.label.Checkpoint
 	if c.isNeeded {

@@ -624,3 +624,18 @@ func TestSlowDiskUnderTheWriterSlowsTheGuest(t *testing.T) {
 	p.isOwnDiskBusy = false
 	p.write(0, data)
 }
+
+// Seed 1347052 of the profile disks: the mirror could not show that it was newer.
+func TestCheckpointIsConfirmedWhileTheNextOneWaitsForTheDisk(t *testing.T) {
+	p := startPair(t)
+	p.write(0, "n")
+	p.await("the second checkpoint", func() bool { return p.mirror.label.Checkpoint.GetCount() == 2 })
+
+	p.isOwnDiskBusy = true
+	p.write(0, "m")
+	p.run(3 * second)
+
+	if confirmed := p.mirror.label.Confirmed; isBefore(confirmed, p.mirror.label.Checkpoint) {
+		t.Errorf("the mirror has confirmed only %v", confirmed)
+	}
+}

@@ -28,7 +28,7 @@ func runPut(args []string) error {
 		return errQuiet
 	}
 	if flags.NArg() < 3 {
-		return errors.New("want the arguments DEVICE TEXT OFFSET...")
+		return errors.New("want a device, a text, and one or more offsets")
 	}
 
 	disk, buffer, err := openDirect(flags.Arg(0))

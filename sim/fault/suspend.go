@@ -25,6 +25,10 @@ func (f Suspend) inject(w *target) bool {
 		if s := d.Shim; s != nil && s.Timer != 0 {
 			until = min(until, m.Clock.RealTimeOf(int64(s.Timer))-int64(time.Millisecond))
 		}
+		// The deadline may just have killed the shim, and the guest has not ended yet.
+		if d.Shim == nil && d.Guest != nil && d.Guest.MayRunCode() {
+			until = w.Now
+		}
 		return true
 	})
 	if until < w.Now+int64(100*time.Millisecond) {

@@ -258,7 +258,7 @@ func TestVerifyVolume(t *testing.T) {
 func TestRepairVolumeNeedsConsentAndNamesTheSavedVersion(t *testing.T) {
 	for _, hosts := range []struct{ from, loser, consequence string }{
 		{"n1", "n2", "!restarts"},
-		{"n2", "n1", "db restarts"},
+		{"n2", "n1", "db would restart"},
 	} {
 		t.Run("from "+hosts.from, func(t *testing.T) {
 			c := newRottenCluster(t)

@@ -285,18 +285,26 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 	}
 }
 
-// identifyFiles returns the inodes of the disk, the label and the key of a mirror. Those of a writer, and of missing files, are 0.
-func (w *worker) identifyFiles() (inodes [3]uint64) {
+// fileSet identifies the files of a mirror. The receiver keeps the disk and the label open, so no new file gets their
+// inodes. The key is closed, so only its content tells.
+type fileSet struct {
+	diskInode, labelInode uint64
+	key                   string
+}
+
+// identifyFiles returns the present files of a mirror. The fields are zero for a writer, and for missing files.
+func (w *worker) identifyFiles() fileSet {
 	if !w.want.isMirror() || w.want.Dir == "" {
-		return inodes
+		return fileSet{}
 	}
-	for i, name := range []string{DiskFile, LabelFile, keyFile} {
+	inodeOf := func(name string) uint64 {
 		var st unix.Stat_t
-		if unix.Lstat(filepath.Join(w.want.Dir, name), &st) == nil {
-			inodes[i] = st.Ino
-		}
+		_ = unix.Lstat(filepath.Join(w.want.Dir, name), &st) // st stays zero
+		return st.Ino
 	}
-	return inodes
+
+	key, _ := readKey(w.want.Dir) // the report of the copy has the error
+	return fileSet{diskInode: inodeOf(DiskFile), labelInode: inodeOf(LabelFile), key: string(key)}
 }
 
 // sendOrder passes an order on. A receiver gets streams only afterwards.

@@ -6,22 +6,19 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 )
 
-// focusedProfiles share one half of the seeds equally. Each reaches states that are rare in the general profiles:
+// focusedProfiles get an eighth of the seeds each. Each reaches states that are rare in the general profiles:
 // a bug that lost synced writes survived 400 general seeds, and only four of "copies".
 var focusedProfiles = []string{"copies", "deploys", "disks", "resuming", "voting"}
 
-// generalProfiles share the other half, with one share for each entry.
-var generalProfiles = []string{"base", "swarm", "swarm", "swarm"}
+// generalProfiles share the rest, with an eighth for each entry.
+var generalProfiles = []string{"base", "swarm", "swarm"}
 
 // defaultProfile returns the profile of a seed for which no flag selects one.
 //
 // Consecutive seeds form rounds, and each round has the exact shares. Each round has its own order, because other
 // choices depend on the remainder of a seed. If "resuming" had only even seeds, half of its restores would never occur.
 func defaultProfile(seed uint64) string {
-	round := slices.Concat(
-		slices.Repeat(focusedProfiles, len(generalProfiles)),
-		slices.Repeat(generalProfiles, len(focusedProfiles)),
-	)
+	round := slices.Concat(focusedProfiles, generalProfiles)
 	length := uint64(len(round))
 
 	order := chance.Stream(seed/length, "profiles").Perm(len(round))

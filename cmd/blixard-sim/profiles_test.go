@@ -19,12 +19,9 @@ func soakConfig(t *testing.T, seed uint64) sim.Config {
 	return cfg
 }
 
-func TestFocusedProfilesShareHalfOfSoak(t *testing.T) {
-	seeds := 80 * len(focusedProfiles)
-	want := map[string]int{"base": seeds / 8, "swarm": seeds * 3 / 8}
-	for _, name := range focusedProfiles {
-		want[name] = seeds / 2 / len(focusedProfiles)
-	}
+func TestProfilesGetTheirSharesOfASoak(t *testing.T) {
+	const seeds = 400
+	want := map[string]int{"copies": 50, "deploys": 50, "resuming": 50, "voting": 50, "disks": 50, "base": 50, "swarm": 100}
 
 	got := map[string]int{}
 	for seed := range uint64(seeds) {

@@ -14,7 +14,7 @@ import (
 // of several hosts hang together, the cluster learns of all of them in this time, and moves no VM between them.
 const hangDelay = 15 * second
 
-// stalls is what the host knows about a disk that hangs or is full.
+// stalls records whether the disk of the host hangs or is full.
 type stalls struct {
 	listed     *logv1.VolumeInventory // by the runner
 	hangsSince int64                  // when the facts have shown it; 0: the disk responds

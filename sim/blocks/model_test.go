@@ -100,7 +100,8 @@ func (m *model) apply(c *logv1.SetChange, from *logv1.CopyID) {
 	isValid := bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Id, target.id)
 	switch {
 	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN:
-		m.epoch, m.sessionKey = m.version+1, c.SessionKey
+		m.epoch = m.version + 1
+		m.sessionKey = c.SessionKey
 	case !isValid:
 		m.commit()
 		return
@@ -108,11 +109,13 @@ func (m *model) apply(c *logv1.SetChange, from *logv1.CopyID) {
 		m.fail(fmt.Sprintf("copy %d passes for newer than the writer, which has not gone back in time", target.node))
 	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED:
 		if c.Verification == target.verification.GetId() {
-			target.verification, target.differences = nil, c.Differences
+			target.verification = nil
+			target.differences = c.Differences
 		}
 	default:
 		target.inSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
-		target.leftAt, target.verification = nil, nil
+		target.leftAt = nil
+		target.verification = nil
 	}
 
 	if replica.CompareCheckpoints(c.Confirmed, m.confirmed) > 0 {
@@ -169,12 +172,18 @@ func (h *host) sendOrder() {
 func (h *host) replaceCopy() {
 	h.id, h.inSync, h.retiring = &logv1.CopyID{NodeId: h.node, Copy: h.version}, false, false
 	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.order()), h.sectors, Content{})
-	h.leftAt, h.verification, h.image, h.isDamaged = nil, nil, nil, false
+	h.leftAt = nil
+	h.verification = nil
+	h.image = nil
+	h.isDamaged = false
 }
 
 func (m *model) promote(h *host) {
 	if h.inSync && !h.isDamaged {
-		m.writer, m.sessionKey, h.retiring, h.verification = h, nil, false, nil
+		m.writer = h
+		m.sessionKey = nil
+		h.retiring = false
+		h.verification = nil
 		m.commit()
 	}
 }

@@ -172,10 +172,14 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	if m.OpenedBy(o.Uid, "", false) == "" {
 		v.Format = o.Format
 	}
-	if v.Blocks.Sectors = k.sectors(v.MiB); !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
+
+	v.Blocks.Sectors = k.sectors(v.MiB)
+	if !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
 		v.Blocks.Sectors = k.sectors(max(v.MiB, o.SizeMib))
 	}
-	if v.Blocks.Update(o.Replication); !v.Blocks.Order.Writer {
+
+	v.Blocks.Update(o.Replication)
+	if !v.Blocks.Order.Writer {
 		f.failure = nil
 	}
 	return ""

@@ -95,7 +95,7 @@ func (w *Writer) hasRoom(l *link, length uint64) bool {
 	if l.backlog > w.config.Backlog || l.newRegions >= maxNewRegions {
 		return false
 	}
-	// So little would cause no flush, and the write would wait for ever. A catch-up can't starve the guest either.
+	// Below the threshold no flush is sent, so nothing would end the wait. This also keeps a catch-up from starving the guest.
 	if l.unsynced.guest < w.flushThreshold(l) {
 		return true
 	}

@@ -174,7 +174,7 @@ func (w *Writer) repairWriter(l *link, s *scrub) {
 		s.fetching--
 		isCancelled := l.scrub != s
 		isReadByGuest := w.hasOpened && w.config.HasGuest
-		if data == nil && l.up { // the mirror can't read what it has just compared, and could repeat that for ever
+		if data == nil && l.up { // the mirror can't read what it has just compared, and a retry might never end
 			s.differing.add(f.offset, f.length)
 			return
 		}

@@ -81,7 +81,7 @@ func startStallRig(t *testing.T, copies int, onDisk string) *stallRig {
 	// The grace time is longer than the test, because a guest whose disk stalls can't shut down.
 	r.Must("volume", "create", "--size", "1g", "--copies", fmt.Sprint(copies), "data")
 	r.Must("run", "-d", "--name", "db", "--restart", "always", "--stop-grace", "10m", "--copies", fmt.Sprint(copies), "-v", "data:/data", image,
-		"sh", "-c", "while sleep 0.5; do head -c 100k /dev/urandom >>/data/ballast && sync || exit; done")
+		"sh", "-c", appendUntilError)
 	r.Must("exec", "db", "sh", "-c", "echo friday >/data/day && sync")
 
 	status := r.awaitStatus("all copies", func(s *blixardv1.VMStatus) bool { return len(s.CopyNodes) == copies-1 })
@@ -306,3 +306,9 @@ func (d *database) fillBothDisks() {
 		d.t.Errorf("the server has restarted, at %s", after)
 	}
 }
+
+// appendUntilError is a guest's script that grows a file with synced writes, and exits at the first error.
+const appendUntilError = `while sleep 0.5; do
+	head -c 100k /dev/urandom >>/data/ballast || exit
+	sync || exit
+done`

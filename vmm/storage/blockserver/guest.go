@@ -102,10 +102,13 @@ func (s *session) serveRequests(d device) error {
 				d.Reply(q, s.resultOf(err), data)
 			})
 		default:
-			if result := s.resultOf(s.writeFor(d, q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
+			result := s.resultOf(s.writeFor(d, q))
+			needsFlush := q.Command == nbd.Flush || q.FUA
+			if result != nbd.OK || !needsFlush {
 				d.Reply(q, result, nil)
 				break
 			}
+
 			done := s.flush()
 			later(func() {
 				<-done

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A server at a new address may be a copy of a disk. A copy lacks the original's later votes and
@@ -109,13 +110,13 @@ func (s *server) useAddress(id uint64, address string) {
 func (s *server) beginStart(d *disk) {
 	self := s.state.Node(s.id.ID)
 	numbers := []uint64{self.GetStart()}
-	if i := slices.Index(d.starts, self.GetStart()); i >= 0 {
+	if i := slices.Index(d.starts, self.GetStart()); i >= 0 && !mutant.On("ForgetsUnansweredStarts") {
 		numbers = d.starts[i:]
 	}
 	s.starts = starts{numbers: append(numbers, s.startNumber()), contacts: map[uint64]*contact{}, confirmAt: s.now.Boot + contactTimeout}
 	s.writer.extraOps = append(s.writer.extraOps, putMessage(Meta, keyStarts, &logv1.Hello{Starts: s.starts.numbers}))
 	s.noteStarts(d.entries)
-	if s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address) && !s.state.HasOnly(s.id.ID) {
+	if s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address) && !s.state.HasOnly(s.id.ID) && !mutant.On("MovedServerDoesNotWait") {
 		s.starts.wait = WaitsForAnswer
 	}
 }
@@ -158,7 +159,7 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 func (s *server) lastStart(id uint64) uint64 {
 	number := s.state.Node(id).GetStart()
 	for _, l := range s.starts.logged {
-		if l.index > s.state.Revision() && l.op.NodeId == id && l.op.PreviousStart == number {
+		if l.index > s.state.Revision() && l.op.NodeId == id && l.op.PreviousStart == number && !mutant.On("OriginalCountsUntilApplied") {
 			number = l.op.Start
 		}
 	}
@@ -177,10 +178,10 @@ func needsStart(m *raftpb.Message) bool {
 // isForThisDisk reports whether this server may pass a message to Raft.
 func (s *server) isForThisDisk(e *logv1.Envelope, m *raftpb.Message) bool {
 	if s.starts.wait == 0 {
-		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart)
+		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart) || mutant.On("AnyDiskAnswers")
 	}
 	// Raft ignores the snapshot of a lower term. The answer to another message makes the leader leave that term.
-	return e.ToStart == s.startNumber() && (m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm())
+	return e.ToStart == s.startNumber() && (m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm() || mutant.On("AdmittedWithoutSnapshot"))
 }
 
 // activeLeader returns the leader if it responds, and otherwise 0. In Raft, a learner keeps a lost leader.
@@ -201,7 +202,7 @@ func (s *server) tickStart() {
 	if s.now.Boot >= st.waitUntil {
 		st.wait = min(st.wait, WaitsForAnswer)
 	}
-	if !st.durable || s.isStartRecorded() && s.activeLeader() != 0 {
+	if !st.durable && !mutant.On("StartAnnouncedBeforeWrite") || s.isStartRecorded() && s.activeLeader() != 0 {
 		return
 	}
 	if s.leading != nil {
@@ -286,7 +287,7 @@ func (l *leader) canReplace(id uint64) bool {
 func (l *leader) proposeStart(id uint64, h *logv1.Hello) {
 	address, numbers := h.Address, h.Starts
 	c, previous, last := l.contactOf(id), l.lastStart(id), len(numbers)-1
-	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) {
+	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) && !mutant.On("OldStartIsAccepted") {
 		return
 	}
 	c.nextProposal = l.now.Boot + hostProposalRetry
@@ -312,7 +313,7 @@ func (l *leader) sendAdmission(n *logv1.Node) {
 func (s *server) handleDirectory(d *logv1.Directory) {
 	st := &s.starts
 	// An older state may have a number that this disk has dropped.
-	if d.Revision >= s.state.Revision() && !slices.Contains(st.numbers, d.Start) {
+	if (d.Revision >= s.state.Revision() || mutant.On("LaggingServerRefusesStart")) && !slices.Contains(st.numbers, d.Start) {
 		st.outdated = true
 	}
 	if i := slices.IndexFunc(d.Servers, func(n *logv1.Node) bool { return n.Id == d.LeaderId }); i >= 0 {
@@ -337,7 +338,7 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 func (l *leader) callHost(n *logv1.Node) {
 	v, renew := l.viewOfHost(n.Id), int64(l.state.Settings().GetRenewMs())*milli
 	contactAt := max(v.anySyncAt, v.calledAt)
-	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
+	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) && !mutant.On("HostsAreNotCalled") {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}
@@ -346,7 +347,7 @@ func (l *leader) callHost(n *logv1.Node) {
 // callAbsentHosts is callHost for a follower. A host accepts only the servers that it has stored, and
 // the leader may have joined since.
 func (s *server) callAbsentHosts() {
-	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 {
+	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 || mutant.On("HostsAreNotCalled") {
 		return
 	}
 	s.starts.nextCall = s.now.Boot + followerCallInterval

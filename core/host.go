@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -193,7 +194,7 @@ func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 // is dropped.
 func (h *host) planVM(uid string) {
 	u := h.units[uid]
-	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 {
+	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 && !mutant.On("ActsBeforeAssignments") {
 		return
 	}
 	next := u.Plan
@@ -290,6 +291,9 @@ func (h *host) maybeSync() {
 	}
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
+	}
+	if h.shutdown.begunAt != 0 && mutant.On("ShutdownEndsRenewals") {
+		return
 	}
 	due := h.now.Boot-h.lastRenewalAt >= renew || h.hasNewLeader()
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
@@ -396,6 +400,9 @@ func (h *host) unackedObservations() []*logv1.Observation {
 			list = append(list, o)
 		}
 	}
+	if mutant.On("AssignmentsSentOnce") {
+		h.ackedSequence = h.sequence
+	}
 	slices.SortFunc(list, func(a, b *logv1.Observation) int { return int(int64(a.Sequence) - int64(b.Sequence)) })
 	return list
 }
@@ -425,7 +432,7 @@ func (h *host) syncTarget(silent bool) uint64 {
 
 // handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
 func (h *host) handleGrant(from uint64, g *logv1.Grant) {
-	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID || h.removed {
+	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID && !mutant.On("GrantAcrossReboot") || h.removed {
 		return // a Grant from before the removal can arrive after it
 	}
 	if g.Nonce == 0 {
@@ -468,8 +475,14 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if g.Epoch > h.epoch {
 		h.enterEpoch(g.Epoch)
 	}
+	if mutant.On("LeaseFromAnswer") {
+		sent = h.now.Boot
+	}
 	if sent >= h.grantedSyncAt {
 		h.grantedSyncAt, h.grantedTime = sent, permit.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
+		if mutant.On("TicketTimeUnknown") {
+			h.grantedTime.Term = 0
+		}
 	}
 	h.takeShutdown(g)
 	h.takeNetworkPage(g)
@@ -509,6 +522,9 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 // A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
 // that epoch. An expired page ends the epoch if it is needed before dropUnusedLeases has deleted it.
 func (h *host) enterEpoch(epoch uint64) {
+	if mutant.On("RestartEndsEpoch") {
+		defer func(first bool) { h.lapsed = h.lapsed || first && len(h.leaseDeadlines) > 0 }(h.epoch == 0)
+	}
 	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
 	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
 	clear(h.leaseDeadlines)
@@ -535,7 +551,7 @@ func (h *host) takeAssignments(g *logv1.Grant) {
 	switch {
 	case g.From == 0 && g.To >= h.assignmentRevision && (g.Granted || h.hasAssignments):
 		h.replaceAssignments(g.Assignments)
-	case g.From != 0 && g.From == h.assignmentRevision && h.hasAssignments:
+	case g.From != 0 && (g.From == h.assignmentRevision || mutant.On("OldDelta")) && h.hasAssignments:
 		for _, a := range g.Assignments {
 			h.ensureUnit(a.Uid).Want = a
 		}
@@ -634,6 +650,9 @@ func (h *host) extendLeases(sent int64) {
 	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity(), Unused: unused}
 	for _, ms := range slices.Sorted(maps.Keys(lengths)) {
 		d := sent + int64(ms)*milli
+		if mutant.On("LocalLease") {
+			d = sent + 15*second
+		}
 		old := h.leaseDeadlines[ms]
 		if old != 0 && old <= h.now.Boot {
 			h.lapsed = true
@@ -656,12 +675,12 @@ func (h *host) dropUnusedLeases(needed map[uint32]struct{}) []uint32 {
 		_, ok := needed[ms]
 		return ok
 	})
-	if len(unused) == 0 || !h.hasAssignments || h.lapsed {
+	if len(unused) == 0 || !h.hasAssignments || h.lapsed || mutant.On("OldLeaseIsKept") {
 		return nil
 	}
 	// any order: one is enough
 	for _, u := range h.units {
-		if u.MayUseOtherLease() {
+		if u.MayUseOtherLease() && !mutant.On("UsedPageIsDeleted") {
 			return nil
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // clients tracks the pending mutations of this server's clients. Each is proposed or forwarded
@@ -185,7 +186,7 @@ func (c *clients) expireAndRetry(n *Node) {
 		})
 		if len(m.replies) == 0 {
 			delete(c.waiting, key)
-		} else if n.now.Boot-m.proposedAt >= proposalRetry {
+		} else if n.now.Boot-m.proposedAt >= proposalRetry || mutant.On("ForwardAtEachTick") {
 			s.submitMutation(m)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/retention"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // server is the part of a node that is a Raft voter or learner, with the log and the applied state.
@@ -70,13 +71,16 @@ func newServer(n *Node, d *disk) (*server, error) {
 	if err := s.log.Append(d.entries); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
-	if c := d.hard.GetCommit(); c < meta.Applied {
+	if c := d.hard.GetCommit(); c < meta.Applied && !mutant.On("AppliedBeyondCommit") {
 		d.hard.Commit = proto.Uint64(meta.Applied)
 	}
 	if err := s.log.SetHardState(d.hard); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
 	readOnly := raft.ReadOnlySafe
+	if mutant.On("LeaseRead") {
+		readOnly = raft.ReadOnlyLeaseBased
+	}
 	s.writer.hardState = d.hard
 	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
 	s.writer.keepEntries = n.cfg.KeepEntries
@@ -88,7 +92,8 @@ func newServer(n *Node, d *disk) (*server, error) {
 		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: uint64(s.batchBytes),
 		CheckQuorum: true, PreVote: true, ReadOnlyOption: readOnly,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
-		Logger: quiet{},
+		DisableConfChangeValidation: mutant.On("ConfChangeEarly"),
+		Logger:                      quiet{},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("core: start Raft: %w", err)
@@ -141,6 +146,9 @@ func (s *server) stepRaft(in Receive) {
 		s.contactOf(e.From).answeredAt = s.now.Boot
 	}
 	if isFromLeader(m) && e.Address != "" && m.GetTerm() == s.raft.BasicStatus().GetTerm() { // the state may lack the leader's move
+		if mutant.On("AnswersOnlyTheKnown") && s.state.Node(e.From) == nil {
+			return
+		}
 		s.useAddress(e.From, e.Address)
 	}
 }
@@ -244,7 +252,7 @@ func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 	if rd.SoftState != nil {
 		leads = rd.RaftState == raft.StateLeader
 	}
-	if len(ops) > 0 && leads {
+	if len(ops) > 0 && (leads || mutant.On("AnswersBeforeSync")) {
 		rd.Messages = s.sendAppends(rd.Messages)
 	}
 	return ops, nil
@@ -260,7 +268,7 @@ func hasConfChange(entries []*raftpb.Entry) bool {
 func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message) {
 	for _, m := range messages {
 		switch t := m.GetType(); {
-		case t == raftpb.MsgApp, t == raftpb.MsgHeartbeat:
+		case t == raftpb.MsgApp, t == raftpb.MsgHeartbeat, mutant.On("AnswersBeforeSync"):
 			s.sendRaft(m)
 		default:
 			rest = append(rest, m)
@@ -313,6 +321,9 @@ func (s *server) finishReady(rd *raft.Ready) error {
 	}
 	if err := s.log.Append(rd.Entries); err != nil {
 		return fmt.Errorf("core: append: %w", err)
+	}
+	if mutant.On("ConfChangeEarly") {
+		s.reconfigureEarly(rd.Entries)
 	}
 	if !raft.IsEmptyHardState(rd.HardState) {
 		if err := s.log.SetHardState(rd.HardState); err != nil {
@@ -384,9 +395,15 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 		return
 	}
+	if mutant.On("MergedRequestsShareIndex") && s.applyMerged(e) {
+		return
+	}
 	cmd := &logv1.Command{}
 	if err := logv1.Decode(e.GetData(), cmd); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
+	}
+	if mutant.On("ChangeWithoutLevel") && s.cfg.Level > s.state.Settings().GetLevel() {
+		cmd.WallTime = 0
 	}
 	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)
 	s.clients.answerApplied(s.Node, cmd, resp)

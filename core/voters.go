@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // This file changes the Raft configuration, as package votes decides.
@@ -54,7 +55,7 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 	for _, to := range []votes.Place{votes.Learner, votes.Voter} {
-		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !cluster.Voting(s.state).Allows(c.GetNodeId(), to, times.LoggedTime) {
+		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !cluster.Voting(s.state).Allows(c.GetNodeId(), to, times.LoggedTime) && !mutant.On("StalePromotionApplied") {
 			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 			return
 		}
@@ -92,7 +93,7 @@ func (l *leader) recordAbsences(g votes.Group) {
 		}
 		c, absent := l.contactOf(n.Id), l.isSilent(n.Id)
 		isKnown := absent || n.Id == l.id.ID || c.answeredAt >= l.electedAt
-		if isKnown && absent != (n.Absence != nil) && l.now.Boot >= c.nextAbsenceProposal {
+		if isKnown && (absent || !mutant.On("AbsenceNeverEnds")) && absent != (n.Absence != nil) && l.now.Boot >= c.nextAbsenceProposal {
 			c.nextAbsenceProposal = l.now.Boot + hostProposalRetry
 			l.propose(&logv1.Command{Op: &logv1.Command_Absence{Absence: &logv1.AbsenceOp{NodeId: n.Id, Absent: absent}}})
 		}
@@ -118,7 +119,7 @@ func (l *leader) canRemoveServer(id, leaving uint64) bool {
 			answer++
 		}
 	})
-	return answer > rest/2
+	return answer > rest/2 && !(mutant.On("ConfChangeEarly") && l.goneEarly(id))
 }
 
 // caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -291,6 +292,12 @@ func (e *Exit) isSignalCrash() bool {
 // isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {
+	if mutant.On("InterruptedIsFault") && e.Reason == "Interrupted" {
+		return false
+	}
+	if mutant.On("RebootIsFailure") && e.Reason == Rebooted {
+		return false
+	}
 	switch e.Reason {
 	case "Lapsed", "Interrupted", "HostRestarted", HostShutdown, Rebooted, CopyLost:
 		return true

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // health is the health check state of a live instance. The state is reset when the instance exits or
@@ -117,9 +118,12 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
 		w.bootingAt = now
 	}
-	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack
+	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack && !mutant.On("StalledIsUnhealthy") || mutant.On("ProbesNeverFail")
 	switch {
 	case d.Err == "":
+		if mutant.On("FailuresAddUp") {
+			defer func(n uint32) { w.failures = n }(w.failures)
+		}
 		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
 		if w.successes >= h.HealthyThreshold {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_HEALTHY, ""
@@ -131,7 +135,7 @@ func (u *Unit) finishProbe(now int64, d Done) {
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
-		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
-		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts
+		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && (h.GetCommand() == nil || mutant.On("CommandCheckRestarts"))
+		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts && !mutant.On("HealthIgnored")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -170,7 +171,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "the VM resumes from the snapshot "+w.Restore.Name)
 			return u.planKill(now, c)
 		}
-		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() {
+		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() || mutant.On("StoppedUnbuilt") {
 			return u.planStop(now, c)
 		}
 	}
@@ -178,7 +179,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	if a := u.planBuild(now, c); a != nil {
 		return a
 	}
-	if u.bootTimedOut || !u.Seen.Ready && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
+	if u.bootTimedOut || !u.Seen.Ready && !mutant.On("HungPermanently") && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 		u.bootTimedOut = true
 		return u.planKill(now, c)
 	}
@@ -235,7 +236,7 @@ func (u *Unit) resetFailuresIfStable(now int64) {
 
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
-	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) {
+	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) || mutant.On("PauseForgotten") && u.attempt > 1 {
 		u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
 		return nil
 	}
@@ -253,7 +254,7 @@ func (u *Unit) planPause(now int64, c Context) *Action {
 // needsRestart reports whether the live instance must be replaced. The user has requested either a
 // restart, or a switch to the newest spec once it is built.
 func (u *Unit) needsRestart() bool {
-	return u.Want.RunGeneration > u.runGeneration || u.Want.RestartWhenBuilt && u.specGeneration != u.Want.SpecGeneration
+	return u.Want.RunGeneration > u.runGeneration || (u.Want.RestartWhenBuilt || mutant.On("UnaskedRestart")) && u.specGeneration != u.Want.SpecGeneration
 }
 
 // planBuild builds the spec for the next start while the instance runs. The running spec is built
@@ -267,7 +268,7 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 	}
 	if u.build.spec != u.assignedSpec() {
 		u.build.failed = failedBuilds{}
-	} else if u.build.id != 0 || u.waitsUntil(now, u.build.failed.retryAt) {
+	} else if u.build.id != 0 || u.waitsUntil(now, u.build.failed.retryAt) && !mutant.On("BuildsAtOnce") {
 		return nil
 	}
 	return u.orderBuild(c)
@@ -294,7 +295,7 @@ func (u *Unit) cancelBuild(c Context) *Action {
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	w := u.Want
 	wanted := c.ShutdownAt == 0 && w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
-	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
+	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted || mutant.On("StartNotCancelled") {
 		return nil
 	}
 	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
@@ -316,7 +317,7 @@ func (u *Unit) hasIncarnation(i *logv1.Incarnation) bool {
 
 // wantsInstance reports whether the assignment lets the newest instance continue. A new one also requires Run.
 func (u *Unit) wantsInstance() bool {
-	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration()
+	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration() && !mutant.On("CopyBackStopsGuest")
 }
 
 func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
@@ -343,7 +344,10 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		a.StopOrder = order
 		return a
 	}
-	if u.waitsUntil(now, u.stopDeadline) {
+	if mutant.On("GraceShortened") && !u.waitsUntil(now, u.stopDeadline-second/2) {
+		return u.planKill(now, c)
+	}
+	if u.waitsUntil(now, u.stopDeadline) || mutant.On("NeverKills") {
 		return nil
 	}
 	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
@@ -363,7 +367,7 @@ func (u *Unit) gracePeriod() int64 {
 }
 
 func (u *Unit) planKill(now int64, c Context) *Action {
-	if u.killedAt != 0 && u.waitsUntil(now, u.killedAt+killRetry) {
+	if u.killedAt != 0 && (mutant.On("KillNotRepeated") || u.waitsUntil(now, u.killedAt+killRetry)) {
 		return nil
 	}
 	u.killedAt = now
@@ -380,7 +384,7 @@ func (u *Unit) planRebind(now int64, c Context) *Action {
 	none := w.Lease == logv1.LeaseClass_LEASE_CLASS_NONE
 	if !u.lease.rebindFailed && u.Seen.PendingLeaseMs == 0 && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease &&
 		(none || u.assignedLease() == u.effectiveLease() &&
-			w.LeaseMs == u.Seen.LeaseMs && c.Host.Epoch == u.Seen.Epoch) {
+			w.LeaseMs == u.Seen.LeaseMs && (c.Host.Epoch == u.Seen.Epoch || mutant.On("OldEpochIsKept"))) {
 		return nil
 	}
 	if !u.hasLease(now, c) || u.waitsUntil(now, u.retryAt) {
@@ -418,7 +422,7 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		if u.build.id != 0 {
 			return u.cancelBuild(c)
 		}
-		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) || u.allowedDisposal() == nil {
+		if u.status.reason == "RemoveFailed" && (mutant.On("RemoveNotRepeated") || u.waitsUntil(now, u.retryAt)) || u.allowedDisposal() == nil {
 			return nil
 		}
 		return u.orderRemove(c)
@@ -445,7 +449,7 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_DELETING, "Removed", "nothing of it is left on this host")
 			return nil
 		}
-		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
+		if u.status.reason == "RemoveFailed" && (mutant.On("RemoveUnanswered") || u.waitsUntil(now, u.retryAt)) {
 			return nil
 		}
 		return u.orderRemove(c)
@@ -472,12 +476,12 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return u.planHandOverDisks(now, c)
 	}
 	if w.Migration != nil && !w.Migration.Offline {
-		if u.isHandedOver() {
+		if u.isHandedOver() && !mutant.On("HandedOverStarts") {
 			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has ended here, and resumes on another host")
 			return nil
 		}
 		u.failMigration("the VM ended during its move")
-		if w.Migration.Send {
+		if w.Migration.Send && !mutant.On("HandedOverStarts") {
 			// The cluster may have recorded a handover that this host has no record of. Wait until the cluster
 			// ends the migration.
 			u.setStatus(logv1.Phase_PHASE_PENDING, "NotMigrated", "the VM ended during its move, and is restarted when the cluster has ended the move")
@@ -487,7 +491,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.reportDeadline) {
 		return nil
 	}
-	if !w.Run {
+	if !w.Run && !mutant.On("StoppedRestarts") {
 		u.failures, u.retryAt = 0, 0
 		message := "the VM was stopped by its user"
 		if u.exitForced {
@@ -498,6 +502,10 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	switch {
 	case w.RunGeneration > max(u.runGeneration, u.backoffResetRun):
+		if mutant.On("RestartKeepsBackoff") {
+			u.backoffResetRun, u.failures = w.RunGeneration, 0
+			break
+		}
 		u.backoffResetRun, u.failures, u.retryAt = w.RunGeneration, 0, 0
 	case w.RunGeneration <= u.runGeneration && !u.mayRestart():
 		u.finished = true
@@ -584,7 +592,7 @@ func (u *Unit) fallbackAssignment() *logv1.Assignment {
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {
 	if u.incarnation != u.Want.GetIncarnation().GetIndex() || u.exitedAttempt == 0 || u.exitedAttempt < u.attempt ||
-		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 {
+		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 || mutant.On("PolicyIgnored") {
 		return true
 	}
 	policy := u.Want.GetSpec().GetRestart()
@@ -604,7 +612,7 @@ func (u *Unit) mayRestart() bool {
 // newAction returns an action that does not block later actions.
 func (u *Unit) newAction(c Context, v Verb) *Action {
 	u.removed = u.removed && v != Build && v != Start && v != Receive // these leave files even if they fail
-	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0}
+	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0 && !mutant.On("ShutdownIsAnExit")}
 }
 
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.

@@ -2,6 +2,7 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.
@@ -13,7 +14,7 @@ func (u *Unit) stopOrder() *logv1.PowerOrder {
 	if o == nil || o.StopGraceMs == nil {
 		return nil
 	}
-	if u.incarnation > o.Revision || u.runGeneration > o.RunGeneration {
+	if (u.incarnation > o.Revision || u.runGeneration > o.RunGeneration) && !mutant.On("OrderedGraceStays") {
 		return nil
 	}
 	return o
@@ -38,5 +39,5 @@ func (u *Unit) countStart(w *logv1.Assignment) (isFirst bool) {
 
 func (u *Unit) hasRestartsLeft() bool {
 	limit := u.Want.GetSpec().GetMaxRestarts()
-	return limit == 0 || u.restarts < limit
+	return limit == 0 || u.restarts < limit || mutant.On("OneRestartTooMany") && u.restarts == limit
 }

@@ -2,6 +2,8 @@ package vmm
 
 import (
 	"slices"
+
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Runners lists the Nix store paths of one VM on a host. The paths must not be garbage collected: a
@@ -18,7 +20,7 @@ type Runners struct {
 
 // ForGeneration returns Current if it was built for a spec generation, and "" otherwise.
 func (r Runners) ForGeneration(generation uint32) string {
-	if r.Generation != generation {
+	if r.Generation != generation && !mutant.On("StaleBuild") {
 		return ""
 	}
 	return r.Current
@@ -46,7 +48,7 @@ func (r Runners) WithBooted(path string, generation uint32) Runners {
 // Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
 	for _, p := range []string{r.Booted, r.Current, r.Previous} {
-		if p != "" && !slices.Contains(all, p) {
+		if p != "" && !slices.Contains(all, p) && !(mutant.On("RootDropped") && p == r.Booted && p != r.Current) {
 			all = append(all, p)
 		}
 	}

@@ -1,11 +1,15 @@
 package vmm
 
+import (
+	"github.com/blixard/blixard/sim/mutant"
+)
+
 // HostShutdown is the reason of a VM that is stopped because its host shuts down. Such a stop is not a
 // failure, and the VM starts again regardless of its restart policy.
 const HostShutdown = "HostShutdown"
 
 func (c Context) forbidsStarts() bool {
-	return c.ShutdownAt != 0 || c.Held
+	return c.ShutdownAt != 0 && !mutant.On("StartsDuringShutdown") || c.Held
 }
 
 // ShutDown replaces Plan on a host that shuts down before it has received its assignments. ShutDown
@@ -41,6 +45,9 @@ func (u *Unit) stopsForShutdown(c Context) bool {
 // planShutdown stops the guest for a shutdown. A stop for another reason begins again, so that the
 // runner records the shutdown.
 func (u *Unit) planShutdown(now int64, c Context) *Action {
+	if mutant.On("ShutdownKills") {
+		return u.planKill(now, c)
+	}
 	if !u.shutdownOrdered && u.killedAt == 0 {
 		u.stopDeadline = 0
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/sorted"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Index is an inverted index from terms to records. The zero value is empty.
@@ -32,7 +33,7 @@ func (x *Index) Update(key string, old, now proto.Message) {
 	}
 	var oldBuffer, newBuffer [4]Term
 	was, is := appendState(oldBuffer[:0], old), appendState(newBuffer[:0], now)
-	if oldName != newName || !isSameConfig(old, now) {
+	if oldName != newName || !isSameConfig(old, now) && !(mutant.On("NewLabelsNotIndexed") && kind == 'v') {
 		was, is = appendConfig(was, old), appendConfig(is, now)
 	}
 	if oldName == newName && slices.Equal(was, is) {

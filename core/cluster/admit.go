@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
@@ -22,7 +23,7 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 		return resp
 	}
 	for _, h := range vm.Volumes {
-		if by := blockingUser(s, h.Uid, vm, h.ReadOnly); by != "" {
+		if by := blockingUser(s, h.Uid, vm, h.ReadOnly); by != "" && !mutant.On("StartSkipsVolumes") {
 			return refuse(code, text.VolumeWritten, by, h.Volume)
 		}
 	}
@@ -34,7 +35,7 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
 	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	s.fillTakenPorts(h, need, vm.Uid)
-	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
+	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil && !mutant.On("StartSkipsCapacity") {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, records.HostPorts(vm.Spec)

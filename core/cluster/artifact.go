@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
@@ -43,7 +44,7 @@ func (s *State) sourceDiskMiB(d *logv1.Disk) uint64 {
 func (tx *tx) addReferences(list []*logv1.Artifact, sign int) {
 	for _, a := range list {
 		old := tx.Artifact(a.Digest)
-		if old == nil {
+		if old == nil || mutant.On("NeedUncounted") && sign > 0 && old.References > 0 {
 			continue
 		}
 		r := clone(old)
@@ -81,7 +82,7 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	}
 	r := clone(old)
 	at, has := slices.BinarySearch(r.Nodes, op.NodeId)
-	restartsGrace := !op.Gone && isUnused(old) // a client that uploads a file again is about to use it
+	restartsGrace := !op.Gone && isUnused(old) && !mutant.On("UploadKeepsHour") // a client that uploads a file again is about to use it
 	if restartsGrace {
 		r.UnusedSince = 0
 	}
@@ -127,7 +128,7 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 
 func (s *State) artifactDue(loggedTime uint64) bool {
 	_, digest, ok := s.idx.UnusedArtifacts.Min()
-	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
+	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime || ok && mutant.On("CollectedEarly")
 }
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -32,10 +33,10 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 		reference, _ := vmspec.ImageReference("", c.Reference)
 		image = s.Image(reference)
 	}
-	if i := old.GetSpec().GetImage(); i.GetProgram() != nil { // a restored backup has a plain spec
+	if i := old.GetSpec().GetImage(); i.GetProgram() != nil && !mutant.On("UpdateChangesKernel") { // a restored backup has a plain spec
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
 	}
-	if was != nil && was.Reference == c.Reference && !op.ResolveImage {
+	if was != nil && was.Reference == c.Reference && !op.ResolveImage && !mutant.On("UpdateFollowsTag") {
 		image = s.Artifact(layers.ImageOf(old.Spec))
 	}
 	switch {
@@ -107,10 +108,17 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	}
 	old := tx.Artifact(op.Digest)
 	if old == nil {
+		if mutant.On("FailedPullDropsTag") {
+			for _, reference := range op.Container.References {
+				if was := tx.Image(reference); was != nil {
+					tx.removeImageName(was, reference)
+				}
+			}
+		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
 	}
 	for _, reference := range op.Container.References {
-		if was := tx.Image(reference); was != nil && was.Digest != op.Digest {
+		if was := tx.Image(reference); was != nil && was.Digest != op.Digest && !mutant.On("TagOnBothImages") {
 			tx.removeImageName(was, reference)
 		}
 	}
@@ -154,7 +162,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 		}
 		return artifactResponse(tx.removeImageName(image, name))
 	}
-	if image.References > 0 {
+	if image.References > 0 && !mutant.On("UsedImageDeleted") {
 		if users := usage.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}

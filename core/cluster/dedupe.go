@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/sim/mutant"
 
 	"github.com/blixard/blixard/core/command"
 	"github.com/blixard/blixard/core/records"
@@ -60,6 +61,9 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	}
 	revision, ok := command.RequestRevision(id)
 	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
+	if mutant.On("RestoreWithoutFloor") {
+		floor = getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex()
+	}
 	switch {
 	case !ok:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
@@ -73,6 +77,9 @@ func (tx *tx) checkRequestID() *logv1.Response {
 
 func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
+		return
+	}
+	if mutant.On("RefusalNotRemembered") && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
 		return
 	}
 	if resp.GetError() != nil {
@@ -120,6 +127,9 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 	}
 	tx.deleteRecord(key)
 	floor := max(d.Index, min(revision, tx.meta.Applied-1)+1)
+	if mutant.On("FloorIsRevision") {
+		floor = revision
+	}
 	if getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user).GetIndex() < floor {
 		tx.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
 	}
@@ -138,7 +148,7 @@ func (s *State) oldestOfBusiest() (key string) {
 	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		user, id := splitDedupeKey(k[len(dedupePrefix):])
-		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
+		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals || mutant.On("FutureRefusalDisplaced")) {
 			key = k
 		}
 		skipped++

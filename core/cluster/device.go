@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A host reports the PCI devices that it offers, each with a kind. A spec requests a number of
@@ -20,7 +21,7 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
 		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
-		if !reserve.IsOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
+		if !reserve.IsOfKind(d, kind) || taken && !mutant.On("DeviceTwice") || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
 		list = append(list, d)
@@ -52,7 +53,7 @@ func (s *State) allocateDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.
 		list = append(list, able[:min(d.Count, len(able))]...)
 	}
 	for _, d := range has {
-		if !slices.Contains(list, d) {
+		if !slices.Contains(list, d) && !mutant.On("DeviceFreedEarly") {
 			list = append(list, d)
 		}
 	}

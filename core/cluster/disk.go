@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -33,6 +34,9 @@ import (
 // recordDisks adds a record to vm for each new disk in its spec. A disk that the spec no longer
 // names keeps its record and its file.
 func (tx *tx) recordDisks(vm *logv1.VM) {
+	if mutant.On("UpdateReplacesDisks") && !owndisk.WaitsForHost(vm) {
+		vm.Disks = nil
+	}
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
 		if owndisk.Find(vm, name) == nil {
 			d := tx.newDisk(vm, name)
@@ -227,7 +231,7 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
 // empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
-	if vm.Searching && awaitsAllHosts(vm) || awaitsVolumeSearch(s, vm) {
+	if vm.Searching && awaitsAllHosts(vm) || awaitsVolumeSearch(s, vm) && !mutant.On("UnboundVolumeNotSearched") {
 		var silent []string
 		for n := range Find[*logv1.Node](s, "", catalog.Searching) {
 			silent = append(silent, n.Name)
@@ -280,7 +284,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
-			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.IsExpectedOn(vm, d, node)})
+			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.IsExpectedOn(vm, d, node) && !mutant.On("DiskMadeAgain")})
 			if !owndisk.HasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver
 			}
@@ -304,7 +308,7 @@ func (s *State) Disposals(node uint64, found []*logv1.FoundVM) (list []*logv1.Di
 func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 	vm := s.VMByUID(f.Uid)
 	switch {
-	case vm.GetKeepDisks(), vm == nil && mayHaveKeptDisks(s, f.Uid):
+	case vm.GetKeepDisks(), vm == nil && mayHaveKeptDisks(s, f.Uid) && !mutant.On("LostHostDeletesKeptDisks"):
 		return &logv1.Disposal{}
 	case vm == nil:
 		return &logv1.Disposal{All: s.isKnownUID(f.Uid)}
@@ -332,9 +336,9 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 			disk.NodeId == node && disk.Uid != uid && !superseded,               // the VM has returned: its new disk needs the place
 			here && disk.Made && records.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case here && vm.Placement.GetNodeId() == node && vm.Placement.Leaving && !vm.Placement.UnlessRun: // no start will take the disk over
-		case needed:
+		case needed && !mutant.On("DeletedBeforeItRan"):
 			return nil
-		case disk.Uid != uid, records.IsNewer(disk.WrittenBy, f.Incarnation):
+		case disk.Uid != uid, records.IsNewer(disk.WrittenBy, f.Incarnation), mutant.On("DeletedBeforeItRan"):
 			d.Disks = append(d.Disks, uid)
 		}
 	}
@@ -345,5 +349,5 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 // record, a user deleted it. Any other VM was created after the backup that the cluster was restored
 // from.
 func (s *State) isKnownUID(uid string) bool {
-	return owndisk.IsKnown(s.meta, owndisk.OriginOf(uid))
+	return mutant.On("UnknownIsDeleted") || owndisk.IsKnown(s.meta, owndisk.OriginOf(uid))
 }

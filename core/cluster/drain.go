@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
@@ -113,7 +114,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestored.With())
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
-		if records.IsStandbyOn(vm, n.Id) || !vm.Placement.Held {
+		if records.IsStandbyOn(vm, n.Id) || !vm.Placement.Held || mutant.On("HeldPermanently") {
 			continue
 		}
 		vm = copyVM(vm)
@@ -131,7 +132,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 
 // retryDrains schedules advanceDrains, after a change that may unblock a drain.
 func (tx *tx) retryDrains() {
-	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
+	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0 && !mutant.On("DrainForgets")
 }
 
 // touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or on a host that is being emptied.
@@ -178,13 +179,13 @@ func (tx *tx) advanceDrains() {
 
 // evacuateHost orders the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
 func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
-	if n.Host.Shutdown == nil || isUnresponsive(n) {
+	if n.Host.Shutdown == nil || isUnresponsive(n) || mutant.On("NoEvacuation") {
 		return
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || owndisk.HoldsData(vm) && len(vm.CopyNodes) == 0 || owndisk.WaitsForHost(vm) {
+		if !stopped || busy || !vm.Run || owndisk.HoldsData(vm) && len(vm.CopyNodes) == 0 && !mutant.On("DataEvacuated") || owndisk.WaitsForHost(vm) {
 			continue
 		}
 		if r.claimHost(vm) != nil {
@@ -222,14 +223,14 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
-			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
+			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) && !mutant.On("DrainUnbounded") || len(tx.snapshotOrders(vm)) > 0 {
 				continue // try again later
 			}
 			if tx.drainLive(n, vm, r) {
 				leaving++
 				continue
 			}
-			if owndisk.WaitsForHost(vm) { // such a VM can only migrate live
+			if owndisk.WaitsForHost(vm) && !mutant.On("DrainMovesLocal") { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
@@ -301,7 +302,7 @@ func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.Dra
 		return logv1.DrainStep_DRAIN_STEP_MOVING
 	case p.Held && phase == logv1.Phase_PHASE_STOPPED && owndisk.WaitsForHost(vm), records.HasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !owndisk.WaitsForHost(vm), s.canDrainLive(n, vm):
+	case !owndisk.WaitsForHost(vm), s.canDrainLive(n, vm), mutant.On("DrainMovesLocal"):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	case vm.Run && (stopLocal || p.Held):
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
@@ -386,6 +387,9 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	var beside []uint64
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
+	}
+	if mutant.On("DryRunStopsLocal") {
+		stopLocal = true
 	}
 	r, stopped := s.Fork().newRoom(beside...), service.Stopped{}
 	for _, n := range nodes {

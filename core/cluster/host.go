@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
@@ -21,7 +22,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	}
 	h := old.Host
 	reboot := h.BootId != op.BootId
-	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) {
+	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) && !(mutant.On("RebootAtOnce") && reboot) {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
@@ -44,7 +45,9 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
 	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
-	tx.retryPending()
+	if !(mutant.On("RebootPlacesNothing") && reboot && h.Epoch > 1) {
+		tx.retryPending()
+	}
 	return nodeResponse(n)
 }
 
@@ -162,7 +165,7 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 		p := records.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
-			if !epoch.MayPredateRestore(p, tx.meta.Generation) {
+			if !epoch.MayPredateRestore(p, tx.meta.Generation) || mutant.On("OtherBootEndsOldLease") {
 				p.Lease, p.LeaseMs = 0, 0
 			}
 			tx.setTargetLease(vm, p, n)
@@ -227,7 +230,7 @@ func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 	if old == nil {
 		return noNode(op.Name)
 	}
-	if old.Drain != nil && !op.Cordoned {
+	if old.Drain != nil && !op.Cordoned && !mutant.On("DrainedHostUncordoned") {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CordonDrained, op.Name)
 	}
 	if old.Cordoned == op.Cordoned {

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A host that does not respond is in one of three situations:
@@ -62,7 +63,7 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 		return refuse(code, text.HostReturned, op.Name)
 	case tx.Earlier(old):
 		return refuse(code, text.ConfirmAllMachines, op.Name)
-	case isResponding(old):
+	case isResponding(old) && !mutant.On("OffThoughResponding"):
 		return tx.refuseResponding(old)
 	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
 		return nodeResponse(old)
@@ -110,7 +111,8 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 // decide whether to start it without them.
 func (tx *tx) releaseLost(n *logv1.Node) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if !tx.isFencedFor(n, vm) {
+		if !tx.isFencedFor(n, vm) && !mutant.On("LostAtOnce") &&
+			!(mutant.On("LostUnderLongLease") && n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED) {
 			continue
 		}
 		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
@@ -121,7 +123,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		}
 		if !vm.Deleting && owndisk.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
 			vm = clone(vm)
-			vm.Run = false
+			vm.Run = mutant.On("LostStartsAgain")
 			clearPause(vm)
 			owndisk.Lose(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -34,7 +35,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 			n.DiskMiB += d.GetSizeMib()
 		}
 	}
-	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil {
+	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil && !mutant.On("LayerCountedInFull") {
 		n.DiskMiB -= layers - layers*1000/uint64(s.layerOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
@@ -156,7 +157,7 @@ func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 		}
 		for i, id := range nodes {
 			by, taken := s.idx.PortOwners.Get(portKey(id, key))
-			if !taken || by == uid {
+			if !taken || by == uid || mutant.On("PortsIgnored") {
 				continue
 			}
 			t := schedule.Taken{Port: p, By: s.VMByUID(by).GetName()}
@@ -360,6 +361,9 @@ func (s *State) setTargetLease(vm *logv1.VM, p *logv1.Placement, node *logv1.Nod
 		p.Lease = p.TargetLease
 	}
 	p.LeaseMs = max(p.LeaseMs, p.TargetLeaseMs)
+	if mutant.On("ShorterAtOnce") {
+		p.LeaseMs = p.TargetLeaseMs
+	}
 }
 
 // tightenLease reduces the lease in p to its target, once the host reports that the VM runs under
@@ -402,6 +406,9 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
 func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	reserve.Remove(node, vm.Placement)
+	if mutant.On("CreditTwice") && !vm.Run {
+		reserve.Remove(node, vm.Placement)
+	}
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++
@@ -460,7 +467,7 @@ func (tx *tx) placePending() {
 	for _, name := range names {
 		none = tx.placeWaiting(tx.VM(name), none)
 	}
-	if len(names) < tx.retention.PerEntry {
+	if len(names) < tx.retention.PerEntry || mutant.On("PlacementEndsWithEntry") {
 		tx.meta.PlaceMore, tx.meta.PlaceAfter, tx.meta.PlaceAgain = tx.meta.PlaceAgain, nil, false
 	}
 }
@@ -508,6 +515,6 @@ func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
 // retryPending schedules a new pass over all waiting VMs and drains, after a change that may let a
 // VM fit.
 func (tx *tx) retryPending() {
-	tx.meta.PlaceMore, tx.meta.PlaceAfter = true, nil
+	tx.meta.PlaceMore, tx.meta.PlaceAfter = !mutant.On("NotFreed"), nil
 	tx.retryDrains()
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
@@ -100,6 +101,9 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, FromTemplate: o.FromTemplate,
 		AssignmentRevision: o.AssignmentRevision,
 	}
+	if mutant.On("BootOfEarlierStart") && vm.Status.GetBoot().GetState() == logv1.BootState_BOOT_STATE_BOOTED {
+		st.Boot = vm.Status.Boot
+	}
 	tx.recordHealthChange(n, vm, o)
 	tx.recordDiskFull(n, vm, o)
 	tx.recordFailure(n, vm, o, st)
@@ -108,10 +112,15 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		tx.shrinkPlacement(vm, n)
 	}
 	if current && !vm.Deallocated && (!vm.Run || records.HasFinished(vm)) &&
-		o.Phase == logv1.Phase_PHASE_STOPPED {
+		(o.Phase == logv1.Phase_PHASE_STOPPED || mutant.On("DeallocatedWhileStopping") && o.Phase == logv1.Phase_PHASE_STOPPING) {
 		dropOldHolds(vm) // the next start uses the newest spec
 		reserve.Deallocate(vm, n)
 		tx.retryPending()
+	}
+	if mutant.On("BalloonCredited") && o.MemoryMib != 0 && o.MemoryMib < vm.Placement.MemoryMib {
+		reserve.Remove(n, vm.Placement)
+		vm.Placement.MemoryMib = o.MemoryMib
+		reserve.Add(n, vm.Placement)
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
@@ -130,6 +139,12 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		st.Phase = logv1.Phase_PHASE_DELETING
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
+	if mutant.On("ExitReleases") && o.Phase == logv1.Phase_PHASE_FAILED {
+		tx.releasePlacement(vm, n, "it has ended")
+	}
+	if mutant.On("DrainReleasesEarly") && p.Leaving && current && o.Phase == logv1.Phase_PHASE_DELETING {
+		tx.releasePlacement(vm, n, "it is leaving")
+	}
 }
 
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // VMs, nodes, volumes, networks, snapshots and images are resources. Each has a uid, a
@@ -79,7 +80,7 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
 	}
-	if r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetChangeRevision() {
+	if r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetChangeRevision() && !mutant.On("ConflictUnseen") || mutant.On("ReportsConflict") && r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetRevision() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, r.GetChangeRevision(), cmd.IfRevision)
 	}
 	if cmd.GetTags() == nil {
@@ -118,7 +119,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 		return
 	}
 	tags := r.GetTags()
-	if tx.cmd.Tags != nil {
+	if tx.cmd.Tags != nil && !(mutant.On("LabelsForgotten") && tx.cmd.GetUpdateVm() != nil) {
 		tags = command.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
 	switch old := r.(type) {

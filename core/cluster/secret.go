@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/secrets"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Secret returns the secret with a name, or nil.
@@ -33,7 +34,10 @@ func SecretSite(s *State) secrets.Site {
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
 func MayReadSecret(s *State, node uint64, vmUID, name string) bool {
 	vm := s.VMByUID(vmUID)
-	return RunsOn(vm, node) && s.Member(s.Node(node).GetKey()) != nil && SecretSite(s).IsFor(vm, name)
+	if mutant.On("TargetGetsNoSecret") && vm.GetPlacement().GetNodeId() != node {
+		return false
+	}
+	return (RunsOn(vm, node) || mutant.On("AnyHostGetsSecret")) && s.Member(s.Node(node).GetKey()) != nil && SecretSite(s).IsFor(vm, name)
 }
 
 func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // otherReplicas returns the other VMs of a VM's service, as Shown does.
@@ -29,7 +30,7 @@ func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
 		return false
 	}
 	if fits := r.claimHost(vm) != nil; !fits || relief.StandIn == nil {
-		return fits || relief.Relieved
+		return fits || relief.Relieved || mutant.On("DrainWithoutRoom")
 	}
 	if tx.cmd.GetPlace() == nil || tx.subjectVM != nil { // a uid needs an entry of its own, which the leader proposes
 		tx.retryPending()

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // After a restore, a VM of the earlier generation may run on any machine, even one that is not in
@@ -32,6 +33,9 @@ import (
 func (s *State) Unsettled(vm *logv1.VM) bool {
 	if !s.meta.GetUnsettled() {
 		return false
+	}
+	if mutant.On("NewVMsWait") {
+		return true
 	}
 	return !strings.HasPrefix(vm.Uid, strconv.FormatUint(s.meta.Generation, 10)+"-") ||
 		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !ipam.IsRouted(a) })
@@ -61,7 +65,9 @@ func (s *State) recordOldLeases() {
 		return
 	}
 	m.OldLeaseMs = max(m.OldLeaseMs, s.baseLeaseMs(true))
-	m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
+	if !mutant.On("OwnLeaseForgotten") {
+		m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
+	}
 	var program *logv1.VMSpec
 	s.VMs("", func(vm *logv1.VM) bool {
 		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
@@ -81,6 +87,15 @@ func (s *State) recordOldLeases() {
 // expired, in nanoseconds. The kill time and the clock drift may have been raised after the backup,
 // so their largest values count.
 func (s *State) SettledAfter() int64 {
+	if mutant.On("SettledTooSoon") {
+		return s.LeastWindow(false)
+	}
+	if mutant.On("SettingsShortenRestore") {
+		return policy.Window(s.meta.Settings, max(s.baseLeaseMs(true), s.meta.Settings.GetMaxVmLeaseMs()))
+	}
+	if mutant.On("RestoreTrustsKillTime") {
+		return policy.Window(s.meta.Settings, s.meta.OldLeaseMs)
+	}
 	return policy.Window(&logv1.Settings{KillMs: policy.MaxKillMs, DriftPpm: policy.MaxDriftPpm}, s.meta.OldLeaseMs)
 }
 

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
@@ -36,6 +37,9 @@ func (s *State) IssueTicket(u permit.Use, now permit.LeaderTime) (*logv1.Ticket,
 
 // hostNeeds reports whether the orders of a host require a request to the target.
 func (s *State) hostNeeds(host, target uint64, u permit.Use) bool {
+	if mutant.On("TicketForAnyHost") {
+		host = target
+	}
 	o := permit.Orders{Preparations: s.Preparations(host)}
 	_, o.Assignments = s.Assignments(host, 0)
 	_, o.Volumes = s.VolumeOrders(host)

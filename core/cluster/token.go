@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 const (
@@ -39,6 +40,9 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 // exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
 func exposeKeys(tx *tx, n *logv1.Node) {
 	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
+	if mutant.On("EvictionKeepsTokens") {
+		return
+	}
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 
@@ -121,6 +125,9 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 }
 
 func (tx *tx) spendToken(c *logv1.Credential) {
+	if mutant.On("InvitationNotSpent") {
+		return
+	}
 	tx.deleteRecord(tokenPrefix + c.Token)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
@@ -48,7 +49,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
-	if !vmspec.SameBuild(vm.Spec, next.Spec) {
+	if !vmspec.SameBuild(vm.Spec, next.Spec) && !mutant.On("RunnerKept") {
 		next.Pins, next.Runner = tx.pinsFor(next.Spec), nil
 	}
 	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
@@ -90,9 +91,9 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
 	}
 	next := history[len(history)-1]
-	if op.SpecGeneration != 0 {
+	if op.SpecGeneration != 0 || mutant.On("RollbackTooFar") {
 		i := slices.IndexFunc(history, func(g *logv1.Generation) bool {
-			return g.SpecGeneration == op.SpecGeneration
+			return g.SpecGeneration == op.SpecGeneration || mutant.On("RollbackTooFar")
 		})
 		if i < 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GenerationNotFound, op.Name, op.SpecGeneration)
@@ -177,7 +178,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
-	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) {
+	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) && !mutant.On("EqualSpecIsNew") {
 		if !c.validateOnly && !logv1.Equal(records.WrittenSpec(old), records.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
 			tx.putRecord(vmKey(old.Name), old)
@@ -261,7 +262,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
 	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
-	if atLeast == nil {
+	if atLeast == nil && !mutant.On("LayerRecounted") {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -19,7 +20,7 @@ func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
 
 // createFrom creates a VM, which starts from a snapshot if from is not nil.
 func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
-	if op.Name == "" && op.NamePrefix != "" {
+	if op.Name == "" && op.NamePrefix != "" && !mutant.On("NamePrefixIgnored") {
 		op = clone(op)
 		op.Name = tx.generateName(op.NamePrefix)
 	}
@@ -49,6 +50,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
 		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: command.PowerOrder(nil, tx.index, nil, op.AwaitClient),
+	}
+	if mutant.On("UidByName") {
+		vm.Uid = "1-" + op.Name
 	}
 	if tx.cmd.GetRequestId() != "" && tx.cmd.GetCreateVm() == op { // recordUserChange would store the VM again
 		vm.ChangeRevision = tx.index
@@ -84,7 +88,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
 		return resp
 	}
-	if op.ValidateOnly {
+	if op.ValidateOnly && !mutant.On("DryRunCreates") {
 		return vmResponse(vm)
 	}
 	storeVolumeCopies(tx, vm, edits, append(volumes, own...))
@@ -132,6 +136,9 @@ func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
 	for _, m := range spec.GetVolumes() {
 		m.Disk = vmspec.DiskOf(m)
 	}
+	if mutant.On("DefaultSticks") && spec.OnHostLoss == 0 && !vmspec.KeepsData(spec) {
+		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	}
 	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
 	// (vmspec.WaitsForHost).
 	return spec
@@ -157,9 +164,18 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
+	if mutant.On("AnonymousDeletion") {
+		vm.DeletedBy = ""
+	}
+	if mutant.On("VolumeFreedByDelete") {
+		vm.Volumes = nil
+	}
+	if mutant.On("AddressFreedEarly") {
+		vm.Attachments = nil
+	}
 	tx.retryDrains()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
-	vm.KeepDisks = op.KeepDisks
+	vm.KeepDisks = op.KeepDisks && !mutant.On("KeepDisksIgnored")
 	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
@@ -171,7 +187,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		return vmResponse(vm)
 	}
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	if tx.isFencedFor(node, vm) {
+	if tx.isFencedFor(node, vm) || mutant.On("FreedUnreported") && vm.Status.GetSequence() == 0 {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.releasePlacement(vm, node, text.DeletedHostGone.With())
 		tx.putRecord(nodeKey(node.Id), node)
@@ -184,7 +200,9 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), -1)
-	tx.setHistory(vm.Name, nil)
+	if !mutant.On("HistoryIsKept") {
+		tx.setHistory(vm.Name, nil)
+	}
 	tx.notifyPrebuildHosts(vm.PreparedNodes)
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -246,7 +247,7 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why string) (*logv1.
 
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
-	if old == nil || op.Uid != "" && op.Uid != old.Uid {
+	if old == nil || op.Uid != "" && op.Uid != old.Uid && !mutant.On("GivenUpByName") {
 		return noSnapshot(op.Name)
 	}
 	if old.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
@@ -173,7 +174,9 @@ func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
+	if !mutant.On("VolumeUnaccounted") {
+		reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
+	}
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -306,7 +309,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
 		case blockingUser(s, v.Uid, vm, m.ReadOnly) != "":
 			return refuseField(field, text.VolumeWritten, blockingUser(s, v.Uid, vm, m.ReadOnly), v.Name)
-		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
+		case first != nil && !mutant.On("VolumesOnTwoHosts") && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
 			return refuseField(field, text.Qcow2Unsupported, v.Name)
@@ -320,7 +323,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 	}
 	for _, h := range vm.Volumes {
 		covered := slices.ContainsFunc(list, func(n *logv1.VolumeHold) bool { return n.Uid == h.Uid && (!n.ReadOnly || h.ReadOnly) })
-		if vm.Placement != nil && !vm.Deallocated && !covered {
+		if vm.Placement != nil && !vm.Deallocated && !covered && !mutant.On("VolumeFreedEarly") {
 			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, Leaving: true})
 		}
 	}
@@ -362,7 +365,7 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
 			copy(local.Copies[:], copySite(s).Startable(v))
 			n.Local = append(n.Local, local)
-		default:
+		case !mutant.On("PlacedAwayFromVolume"):
 			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
 		}
 		if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
@@ -398,7 +401,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 				o = copyOrder(s, v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
-			if d := owndisk.Find(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil {
+			if d := owndisk.Find(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
 				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.HasContent(d)}
 			}
 			list = append(list, config)
@@ -410,8 +413,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 func volumeOrder(s *State, v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
-		Remove: v.Deleting, Written: v.Written, Copy: v.Copy, Replication: replicationOrder(s, v, v.NodeId),
-		Made: v.Status.GetMade() || v.Replication.GetSearching(),
+		Remove: v.Deleting, Written: v.Written && !mutant.On("UploadNotAwaited"), Copy: v.Copy, Replication: replicationOrder(s, v, v.NodeId),
+		Made: v.Status.GetMade() && !mutant.On("LostVolumeCreated") || v.Replication.GetSearching(),
 	}
 }
 
@@ -530,14 +533,16 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		}
 	case v.Replication.GetSearching():
 		return v.Status
-	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
+	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade() && !mutant.On("VolumeLossUnreported"):
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
 
 		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
 		}
-	case lacksData:
+	case mutant.On("GrowingVolumeIsLost") && v.Status.GetMade() && r.SizeMib < v.Spec.SizeMib:
+		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+	case lacksData && !mutant.On("ShrunkVolumeNotLost"):
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		if r.Replication.GetLabel().GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
 			st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
@@ -569,6 +574,9 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
+		if mutant.On("SetVersionIgnored") && r.Replication.GetChange() != nil {
+			r.Replication.Change.Version, news.Revision = old.GetOrderRevision(), old.GetOrderRevision()
+		}
 		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)
 		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
 			storeEdit(tx, e)
@@ -670,7 +678,7 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range append(ownHolds(tx.State, vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
-		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) {
+		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) && !mutant.On("VolumeDeletedWithVM") {
 			continue
 		}
 		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {

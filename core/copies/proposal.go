@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/replica"
 )
 
@@ -39,7 +40,7 @@ func (e *Edit) decideLate(change *logv1.SetChange) {
 		stillApplies = endsVerification(change, m)
 	}
 
-	if stillApplies {
+	if stillApplies && !(mutant.On("StaleDropRefused") && change.Kind == proposesDrop) {
 		e.decide(change)
 	}
 }

@@ -3,6 +3,7 @@ package copies
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/replica"
 )
 
@@ -170,7 +171,7 @@ func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
 	if !m.Retiring && !m.InSync { // see leaveSet
 		clearVerification(m)
 	}
-	if m.Retiring && m.InSync && m.Verification == nil {
+	if m.Retiring && m.InSync && m.Verification == nil && !mutant.On("RetiredUnverified") {
 		e.startVerification(m, nil, reportOnly)
 	}
 }

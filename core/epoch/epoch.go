@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // The events of a boot that gets no epoch.
@@ -73,7 +74,7 @@ func (p Previous) Refusal(boot string, machine []string) string {
 		return ""
 	case none != "" && !p.OnlyVoter:
 		return text.OldMachineNoLease.With(why, none, confirm)
-	case (long != "" || none != "" && another) && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
+	case (long != "" || none != "" && another) && (h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG || mutant.On("RebootNeedsConfirmation")):
 		return text.OldMachineUntilLease.With(why, cmp.Or(long, none), p.LongWindowEnd, confirm)
 	}
 	return ""
@@ -85,7 +86,7 @@ func (p Previous) Refusal(boot string, machine []string) string {
 //   - The host is the only voter, and has no VM with a short lease.
 func (p Previous) NeedsFence(boot string, machine []string) bool {
 	h := p.Node.Host
-	if h.BootId == boot || HasEvent(p.Node, Cloned, boot) || p.Refusal(boot, machine) != "" {
+	if h.BootId == boot || HasEvent(p.Node, Cloned, boot) || p.Refusal(boot, machine) != "" || mutant.On("RebootWaitsForFence") {
 		return true
 	}
 	was := h.GetFacts().GetMachineIds()
@@ -107,7 +108,7 @@ func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutd
 	case reported == nil:
 		return nil
 	case recorded == nil:
-		return &logv1.Shutdown{Index: index}
+		return &logv1.Shutdown{Index: index, Complete: reported.Complete && mutant.On("LateShutdownCompletes")}
 	case reported.Complete && reported.Index == recorded.Index && !recorded.Complete:
 		return reported
 	}

@@ -3,6 +3,8 @@ package epoch
 import (
 	"slices"
 	"strings"
+
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A host's disk can be copied, so a new boot may be a second machine while the first still runs.
@@ -33,7 +35,7 @@ func sameMachine(was, is []string) bool {
 			}
 		}
 		if common == 0 {
-			return false
+			return mutant.On("CloneRecognised")
 		}
 		proven = proven || kind != macKind || common == all
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A rank orders hosts as holders of an address, worst first.
@@ -29,11 +30,11 @@ func standing(n *logv1.Node) rank {
 	switch h := n.GetHost(); {
 	case h.GetNetwork().GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT || n.Lost:
 		return unfit
-	case h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
+	case h.Suspect && !mutant.On("SuspectKeepsAddress") || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
 		return unresponsive
 	case h.Shutdown != nil:
 		return shuttingDown
-	case n.Drain != nil:
+	case n.Drain != nil && !mutant.On("DrainKeepsAddress"):
 		return drained
 	}
 	return ready
@@ -120,7 +121,7 @@ func (s Site) recordProbe(f *logv1.FloatingAddress) (Change, bool) {
 		return Change{}, false
 	}
 	f = logv1.Clone(f)
-	if r.UsedBy != "" {
+	if r.UsedBy != "" && !mutant.On("AnsweredProbeIsIgnored") {
 		f.UsedBy, f.NodeId = r.UsedBy, 0
 		return Change{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 	}

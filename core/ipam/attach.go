@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // MaxAttachments limits how many attachments a VM can accumulate through updates.
@@ -68,7 +69,7 @@ func fixedPartOf(w *logv1.Interface) fixedPart {
 // matches reports whether the existing attachment a can be reused for the interface w.
 func matches(a *logv1.Attachment, w *logv1.Interface) bool {
 	return a.Network == w.GetNetwork() &&
-		(w.Address == "" && !a.FixedAddress || w.Address != "" && w.Address == a.Address) &&
+		(w.Address == "" && !a.FixedAddress || w.Address != "" && (w.Address == a.Address || mutant.On("OldAddressIsKept"))) &&
 		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
 }
 

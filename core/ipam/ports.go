@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Published returns the ports that a VM publishes through an interface of its newest spec.
@@ -124,7 +125,7 @@ func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publicati
 			return !ok && key < end
 		})
 	}
-	return found, ok
+	return found, ok && !mutant.On("PortPublishedTwice")
 }
 
 // PublisherAt returns the name of a VM that limits a published port to an address, or "".
@@ -175,15 +176,15 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
 				return errState(field, text.PortsOnInternal, w.GetNetwork())
-			case isOld && !isStart && old.Spec.Service == vm.Spec.Service:
+			case isOld && (!isStart || mutant.On("StartSkipsPorts")) && old.Spec.Service == vm.Spec.Service:
 				continue
-			case !isOld && p.HostPort < rules.Lowest:
+			case !isOld && p.HostPort < rules.Lowest && !mutant.On("EditorPublishesLowPort"):
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
 			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
 				return errPublished(field, p, o)
 			}
-			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil {
+			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil && !(isStart && mutant.On("StartKeepsLostPort")) {
 				return err
 			}
 		}
@@ -208,7 +209,7 @@ func forwardOf(r *logv1.PortRange) *logv1.PortForward {
 func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error {
 	for n := range r.ReachingHosts {
 		for _, allowed := range n.Spec.HostPorts {
-			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
+			if vmspec.ForwardsOverlap(forwardOf(allowed), p) && !mutant.On("AllowedPortPublished") {
 				return errState(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
 			}
 		}
@@ -219,7 +220,7 @@ func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error
 // CheckHostPorts returns an error if a VM has published one of the valid ports that a network is to connect to.
 func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 	for _, r := range ranges {
-		if o, taken := x.findOverlap(forwardOf(r), nil); taken {
+		if o, taken := x.findOverlap(forwardOf(r), nil); taken && !mutant.On("PublishedPortAllowed") {
 			return errPublished("", forwardOf(r), o)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A service has no record. Each replica stores the service's addresses in its attachments, so they are released with the
@@ -76,7 +77,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		}
 		n := networks(a.Network)
 		s, found := x.services.Get(service + " " + a.Network)
-		if !found {
+		if !found || mutant.On("ServiceAddressChanges") {
 			s.number, found = x.freeForService(poolOf(n.Spec), service, own)
 		}
 		if !found {

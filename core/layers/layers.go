@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -64,7 +65,7 @@ func (c Change) Update(next *logv1.VMSpec) {
 		p.Image, p.Layer, p.KeptLayers = was.Image, was.Layer, was.KeptLayers
 	default:
 		p.Layer, p.KeptLayers = c.newNumber(), c.kept()
-		if works(c.Old) { // its predecessor stays, because this update has not succeeded yet
+		if works(c.Old) || mutant.On("FailedUpdateDropsLayer") { // its predecessor stays, because this update has not succeeded yet
 			p.KeptLayers = p.KeptLayers[:min(2, len(p.KeptLayers))]
 		}
 	}
@@ -81,7 +82,7 @@ func (c Change) Rollback(g *logv1.Generation) *logv1.Generation {
 	if p.KeptLayers = was.KeptLayers; p.Layer == was.Layer {
 		return g
 	}
-	if !slices.Contains(was.KeptLayers, p.Layer) {
+	if !slices.Contains(was.KeptLayers, p.Layer) || mutant.On("RollbackGetsNewLayer") {
 		p.Layer = c.newNumber()
 	}
 	p.KeptLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.Layer })
@@ -93,6 +94,9 @@ func (c Change) Rollback(g *logv1.Generation) *logv1.Generation {
 func (c Change) KeepVolumes(next *logv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *logv1.VolumeMount) {
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
 	for _, m := range records.ImageMounts(c.Old) {
+		if mutant.On("UpdateDropsImageVolumes") {
+			break
+		}
 		isNamed := slices.ContainsFunc(next.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == m.Volume })
 		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetContainer().Volumes, m.MountPoint)
 		if !isNamed && !slices.Contains(detach, m.MountPoint) && !(isWanted && vmspec.AddImageMount(next, m)) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // PageRows is the usual limit of a page: about 150 kB, which delays no lease.
@@ -70,7 +71,9 @@ func (s Source) addRow(t *logv1.NetworkTable, record proto.Message) {
 func addRemoval(t *logv1.NetworkTable, r *logv1.Removed) {
 	switch r.Kind {
 	case logv1.Kind_KIND_VM:
-		t.RemovedEndpoints = append(t.RemovedEndpoints, r.Uid)
+		if !mutant.On("EndpointIsKept") {
+			t.RemovedEndpoints = append(t.RemovedEndpoints, r.Uid)
+		}
 	case logv1.Kind_KIND_NODE:
 		t.RemovedPeers = append(t.RemovedPeers, r.NodeId)
 	case logv1.Kind_KIND_NETWORK:

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A Receiver turns the pages that reach a host into a sequence of changes without gaps. Each change leads to the
@@ -34,7 +35,7 @@ func (r *Receiver) Receive(p *logv1.NetworkPage) (more bool) {
 		r.pending = nil
 	case p.Table.Full || p.To.GetRemovals() < has.GetRemovals() || p.To.GetRows() <= has.GetRows():
 		return false
-	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals):
+	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals) && !mutant.On("LostPageIsIgnored"):
 		return true
 	}
 	r.cursor, r.pending = p.To, merge(r.pending, p.Table)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/service"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Revision returns the revision at which the row of a record last changed, or 0 if the record has no row.
@@ -48,11 +49,11 @@ func Stamp(old, record proto.Message, index uint64) {
 
 // sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
 func sameEndpoint(a, b *logv1.VM) bool {
-	if len(b.Attachments) > 0 && service.StateOf(a) != service.StateOf(b) {
+	if len(b.Attachments) > 0 && service.StateOf(a) != service.StateOf(b) && !mutant.On("ReplicaStateIsNotRouted") {
 		return false
 	}
 	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
-		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
+		a.Deallocated == b.Deallocated && (a.Placement.GetNodeId() == b.Placement.GetNodeId() || mutant.On("MoveIsNotRouted")) {
 		return true
 	}
 	return logv1.Equal(endpointOf(a), endpointOf(b))
@@ -102,7 +103,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	report := n.Host.GetNetwork()
 	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address}
-	if n.Lost {
+	if n.Lost && !mutant.On("LostHostStaysPeer") {
 		return p
 	}
 	p.Addresses, p.Suspect = ipam.MachineAddresses(n), isSuspect(n)

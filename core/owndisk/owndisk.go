@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -34,6 +35,9 @@ func AwaitUnreported(vm, old *logv1.VM) {
 // HoldsData reports whether a VM may have written data to its host, under its current spec or an
 // earlier one.
 func HoldsData(vm *logv1.VM) bool {
+	if mutant.On("OnlyImagesKeepData") {
+		return len(vm.Spec.GetImage().GetDisks()) > 0
+	}
 	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, HasContent)
 }
 
@@ -43,7 +47,10 @@ func WaitsForHost(vm *logv1.VM) bool {
 	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
-	return HoldsData(vm) && len(vm.CopyNodes) == 0
+	if mutant.On("LayerDoesNotWait") && vm.Spec.GetImage().GetProgram() != nil && len(vm.Volumes) == 0 {
+		return false
+	}
+	return HoldsData(vm) && (len(vm.CopyNodes) == 0 || mutant.On("CopiedVMWaits"))
 }
 
 // StaysWithData reports whether a VM has disks that it would lack on another host.
@@ -106,7 +113,7 @@ func ChangesRecord(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
 // that replaces another. The files of a VM also exist after a start that has failed.
 func IsFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
 	ran := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED || o.Finished && !o.NeverRun
-	return d.Replaces != "" && !d.Started && ran
+	return d.Replaces != "" && !d.Started && (ran || mutant.On("FailedStartDeletesDisk"))
 }
 
 // Missing returns the disks that a VM needs for its next start and that are missing.
@@ -160,9 +167,11 @@ func ContinuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
 func Disposal(vm *logv1.VM, node uint64) *logv1.Disposal {
 	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: records.PlacementOn(vm, node).Incarnation}
 	switch {
-	case vm.Deleting:
+	case vm.Deleting && !mutant.On("DeleteKeepsDisks"):
 		d.All = !vm.KeepDisks
 	case !records.IsStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
+		d.All = true
+	case !records.IsStandbyOn(vm, node) && mutant.On("LeftDisksAreDeleted"):
 		d.All = true
 	case !records.IsStandbyOn(vm, node): // the VM leaves, and its disks stay behind
 	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:

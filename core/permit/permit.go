@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Lifetime is how long a ticket is valid, in nanoseconds of logged time.
@@ -34,6 +35,9 @@ type LeaderTime struct {
 
 // Check returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
 func Check(t *logv1.Ticket, u Use, now LeaderTime) *logv1.Error {
+	if mutant.On("TicketOutlivesTerm") && t.Term < now.Term {
+		return nil
+	}
 	switch {
 	case u != Use{t.Holder.GetKey(), t.TargetKey, t.Purpose, t.Object}:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TicketForOtherUse)
@@ -63,13 +67,16 @@ func (o Orders) Require(target uint64, u Use) bool {
 		isMigration := m.GetPeerNodeId() == target && MigrationObject(a.Uid, m.Id) == u.Object
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
+			if mutant.On("TicketForAnyImage") {
+				return true
+			}
 			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
-				return src.Artifact.Digest == u.Object
+				return src.Artifact.Digest == u.Object && !mutant.On("NoTicketForImage")
 			})
 		case logv1.Purpose_PURPOSE_DIRECTORY:
-			return isMigration && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+			return isMigration && m.Offline && !mutant.On("NoTicketForDisks") && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		case logv1.Purpose_PURPOSE_MIGRATION:
-			return isMigration && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+			return isMigration && !m.Offline && !mutant.On("NoTicketForMove") && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
 		}
 		return isBuild(a.Runner) || isBuild(a.Fallback.GetRunner())
 	}
@@ -77,5 +84,5 @@ func (o Orders) Require(target uint64, u Use) bool {
 		return u.Purpose == logv1.Purpose_PURPOSE_IMAGE && requires(&logv1.Assignment{Sources: v.Replication.GetPrefetch()})
 	}
 	return slices.ContainsFunc(o.Assignments, requires) || slices.ContainsFunc(o.Volumes, prefetches) ||
-		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) })
+		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) && !mutant.On("NoTicketForPrebuild") })
 }

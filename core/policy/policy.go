@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Level is the highest Settings.level that this code supports. Raise it with every change to Apply's
@@ -105,6 +106,14 @@ func msText(ms uint32) string { return text.Millis(ms).String() }
 //	(L/(1-r) + K)(1+r)
 func Window(s *logv1.Settings, leaseMs uint32) int64 {
 	r, k := float64(s.GetDriftPpm())/1e6, float64(s.GetKillMs())
+	switch {
+	case mutant.On("DriftForgotten"):
+		r = 0
+	case mutant.On("KillTimeForgotten"):
+		k = 0
+	case mutant.On("RaisedKillTimeIgnored"):
+		k = 5000
+	}
 	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -23,7 +24,7 @@ func HasEnded(vm *logv1.VM) bool {
 
 // NeedsHost reports whether a VM waits to be placed.
 func NeedsHost(vm *logv1.VM) bool {
-	return vm.Placement == nil && vm.Run && !vm.Deleting && !HasFinished(vm)
+	return vm.Placement == nil && vm.Run && !vm.Deleting && (!HasFinished(vm) || mutant.On("FinishedIsRepeated"))
 }
 
 // WrittenSpec returns a VM's spec as its user wrote it, without defaults.
@@ -79,7 +80,7 @@ func IsStandbyOn(vm *logv1.VM, node uint64) bool {
 
 // EnforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
 func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) { // the guest of a standby never runs
+	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) && !mutant.On("FenceTrustsUncontained") { // the guest of a standby never runs
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return PlacementOn(vm, node.Id).Lease

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Fate is what the loss of nodes means for a VM. The values are those of LossOutcome in the public API.
@@ -230,7 +231,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		if out.Fate = Stopped; owndisk.StaysWithData(was) {
 			out.Reason = l.whyNoData(was)
 		}
-	case p != nil && !l.isLost[p.NodeId]:
+	case p != nil && (!l.isLost[p.NodeId] || mutant.On("ForecastRestartsAll")):
 		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
 		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return owndisk.Find(is, d.Name).GetReplaces() == d.Uid }) {
 			out.Fate = RestartsEmpty

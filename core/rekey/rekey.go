@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // HasHadKeys reports whether a node is or was a server.
@@ -53,7 +54,7 @@ func Listener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv1.Evict
 // Replace returns the record with new keys. The keys are refused if the record has changed since their
 // creation, because a server that was evicted meanwhile may have them.
 func Replace(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
-	if keys.Revision != old.GetRevision() || Listener(old, node) != nil {
+	if keys.Revision != old.GetRevision() && !mutant.On("KeysFromBeforeEviction") || Listener(old, node) != nil {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
 	}
 	a := logv1.Clone(keys)
@@ -85,7 +86,7 @@ func IsRetired(a *logv1.Authority, encrypted []byte) bool {
 
 // CheckEncrypted returns why a value must not be stored.
 func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
-	if IsRetired(a, encrypted) {
+	if IsRetired(a, encrypted) && !mutant.On("RetiredKeyAccepted") {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
 	}
 	return nil

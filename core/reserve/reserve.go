@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -90,7 +91,7 @@ func SparseMiB(sizeMiB uint64, overcommitMilli uint32) uint64 {
 // Blocks reports whether the VM other keeps vm from having a volume that other holds. A volume has one writer or several
 // readers among the VMs that are not deallocated. A volume in a live migration would leave a deallocated VM behind.
 func Blocks(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
-	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating)
+	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating) && !mutant.On("VolumeSharedForWriting")
 }
 
 // Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -167,7 +168,7 @@ func (p *Plan) planServices() error {
 			return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
 		}
 		for _, c := range g.VMs {
-			c.Delete = c.record.Replica > count
+			c.Delete = c.record.Replica > count && !mutant.On("SurplusReplicaStays")
 		}
 		for i := range count {
 			if _, err := p.planReplica(g, i+1); err != nil {
@@ -443,7 +444,7 @@ func (c *Change) isAddedReplica() bool {
 
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
 func (p *Plan) planRollback() error {
-	if len(p.Groups) == 0 {
+	if len(p.Groups) == 0 && !mutant.On("RollbackOfNothing") {
 		return refuse("check the name of the fleet", "the fleet %q has no VMs", p.Fleet.Name)
 	}
 	for _, c := range filter(p.Changes(), func(c *Change) bool { return c.record.Number == p.last.Number || c.record.Pending != 0 }) {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // VolumeDeletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
@@ -269,11 +270,11 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		return false, nil
 	case st.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
 		return problem("is unhealthy", st.HealthMessage)
-	case !isServing(v.seen):
+	case !isServing(v.seen) && !mutant.On("HealthIsNotAwaited"):
 		v.upMs = nil
 		return false, nil
 	}
-	if v.upMs == nil || v.upStart != st.StartCount {
+	if v.upMs == nil || v.upStart != st.StartCount || mutant.On("MonitorNeverEnds") {
 		v.upMs, v.upStart = &res.NowMs, st.StartCount
 	}
 	if t.verb == awaitUp || v.isDone || !t.isInRelease() && !t.Down {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -186,7 +187,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Only != 0 && need.Only != h.ID {
 		to = append(to, Obstacle{Kind: Snapshot})
 	}
-	if h.Cordoned {
+	if h.Cordoned && !mutant.On("CordonIgnored") {
 		to = append(to, Obstacle{Kind: Cordoned})
 	}
 	if h.Suspect {
@@ -207,7 +208,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Nix && !h.Nix {
 		to = append(to, Obstacle{Kind: Nix})
 	}
-	if len(need.Require) > 0 {
+	if len(need.Require) > 0 && !mutant.On("LabelsIgnored") {
 		to = appendLabelObstacles(to, h, need)
 	}
 	if need.Bridges && !h.Bridges {
@@ -216,11 +217,11 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if len(need.Networks) > 0 {
 		to = appendNetworkObstacles(to, h, need)
 	}
-	if need.Shares && !h.Shares {
+	if need.Shares && !h.Shares && !mutant.On("SharesIgnored") {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
 	for _, f := range need.Directories {
-		if !bootspec.Within(f, h.Directories) {
+		if !bootspec.Within(f, h.Directories) && !mutant.On("AllowedPathsIgnored") {
 			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Directories, ", ")})
 		}
 	}
@@ -254,7 +255,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		}
 	}
 	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
-	to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
+	if !mutant.On("MemoryIgnored") {
+		to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
+	}
 	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
 }
 
@@ -304,7 +307,7 @@ func appendNetworkObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	case h.Networking == NetworkingRootless && need.Limits:
 		to = append(to, Obstacle{Kind: Rootless, Want: text.ABandwidthLimit.With()})
 	}
-	if len(h.CutOff) > 0 {
+	if len(h.CutOff) > 0 && !mutant.On("NetworkIsSeparated") {
 		to = append(to, Obstacle{Kind: CutOff, Want: h.CutOff[0]})
 	}
 	return to

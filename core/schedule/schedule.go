@@ -5,6 +5,8 @@ import (
 	"iter"
 	"maps"
 	"slices"
+
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Resources is an amount of CPU, memory and disk space.
@@ -237,7 +239,9 @@ func usedShare(used, capacity uint64) uint32 {
 // Key returns the host's sort key for Choose: load, instances and id.
 func (h *Host) Key() string {
 	var b [16]byte
-	binary.BigEndian.PutUint32(b[:], h.Load())
+	if !mutant.On("LoadIsIgnored") {
+		binary.BigEndian.PutUint32(b[:], h.Load())
+	}
 	binary.BigEndian.PutUint32(b[4:], h.Instances)
 	binary.BigEndian.PutUint64(b[8:], h.ID)
 	return string(b[:])

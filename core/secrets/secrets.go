@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // sealBytes is the most that the encryption adds to a value.
@@ -42,7 +43,7 @@ func (s Site) UsedBy(vm *logv1.VM) (names []string) {
 	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
 		fallback := s.Fallback(vm)
 		for _, g := range s.History(vm.Name) {
-			if g == fallback || g.SpecGeneration >= running && !records.HasEnded(vm) {
+			if g == fallback || g.SpecGeneration >= running && !records.HasEnded(vm) && !mutant.On("RunningSpecLosesSecret") {
 				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
 			}
 		}
@@ -61,13 +62,13 @@ func (s Site) Users(secret string) []string {
 
 // IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
 func (s Site) IsFor(vm *logv1.VM, name string) bool {
-	return vm.GetRun() && slices.Contains(s.UsedBy(vm), name)
+	return vm.GetRun() && (slices.Contains(s.UsedBy(vm), name) || mutant.On("HostGetsAllSecrets"))
 }
 
 // CheckSpec returns an error if a spec names a secret that does not exist.
 func (s Site) CheckSpec(spec *logv1.VMSpec) *logv1.Error {
 	for i, m := range spec.GetSecrets() {
-		if s.Secret(m.Secret) == nil {
+		if s.Secret(m.Secret) == nil && !mutant.On("SpecNamesDeletedSecret") {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
 		}
 	}
@@ -115,7 +116,7 @@ func checkSealed(name string, encrypted []byte) *logv1.Error {
 // Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
 func (s Site) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	old := s.Secret(op.GetName())
-	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) || checkSealed(op.Name, op.Encrypted) != nil {
+	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) && !mutant.On("ResealUndoesReplace") || checkSealed(op.Name, op.Encrypted) != nil {
 		return nil
 	}
 	next := logv1.Clone(old)
@@ -133,7 +134,7 @@ func (s Site) CheckDelete(name, uid string, revision uint64) *logv1.Error {
 	case revision != 0 && revision < old.Revision:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
 	}
-	if users := s.Users(name); len(users) > 0 {
+	if users := s.Users(name); len(users) > 0 && !mutant.On("UsedSecretIsDeleted") {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, describe.Names(users), users[0])
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Places returns where replicas run, or will run after their moves.
@@ -17,7 +18,7 @@ func Places(replicas []*logv1.VM, labels func(node uint64) map[string]string) (l
 		if records.IsMigrating(r) {
 			p = r.Migration.Other
 		}
-		if p != nil && !p.Leaving && r.Run && !records.HasFinished(r) && r.StandInFor == "" {
+		if p != nil && !p.Leaving && r.Run && !records.HasFinished(r) && r.StandInFor == "" && !mutant.On("ReplicasAreNotSpread") {
 			list = append(list, schedule.Replica{UID: r.Uid, Host: p.NodeId, Zone: labels(p.NodeId)[schedule.ZoneLabel]})
 		}
 	}
@@ -41,7 +42,7 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 	if st := vm.GetStatus(); StateOf(vm) == starting && st.GetReason() == "HostReturned" && st.Replica >= portless {
 		return Relief{Await: vm.Name} // the guest may still serve under a long lease, as the next report shows
 	}
-	if StateOf(vm) < portless {
+	if StateOf(vm) < portless || mutant.On("DrainStopsLastReplica") {
 		return Relief{}
 	}
 	standsIn := func(r *logv1.VM) bool { return r.StandInFor == vm.Name && !r.Deleting }

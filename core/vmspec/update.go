@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -36,7 +37,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
 	}
-	if was := old.GetImage(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetImage())) {
+	if was := old.GetImage(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetImage())) && !mutant.On("UpdateChangesKernel") {
 		return invalidField("spec.image.kernel", text.KernelChanged)
 	}
 	for _, d := range old.GetImage().GetDisks() {
@@ -77,7 +78,7 @@ func followsSource(spec *logv1.VMSpec, d *logv1.Disk) bool {
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	had := g
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
+		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) || mutant.On("RollbackHidesDisk") {
 			continue
 		}
 		if g == had {
@@ -95,7 +96,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 func CheckNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetImage().GetDisks() {
 		for _, d := range old.GetImage().GetDisks() {
-			if n.Name == d.Name && n.SizeMib < d.SizeMib && !followsSource(old, d) {
+			if n.Name == d.Name && n.SizeMib < d.SizeMib && !followsSource(old, d) && !mutant.On("DiskShrinks") {
 				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Place is the place of a server in the Raft configuration.
@@ -56,7 +57,7 @@ func (g Group) isJoinDue(_ Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
-	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) {
+	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) && !mutant.On("EmptyLearnerVotes") {
 		return false
 	}
 	if !n.Standby || len(g.Meta.Voters) > 1 || !slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) }) {
@@ -69,17 +70,20 @@ func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
-	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) {
+	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) && !mutant.On("DemotionIgnoresQuorum") {
 		return false
 	}
 	return n.Demoted || l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) })
 }
 
 func (g Group) mayGainVote(n *logv1.Node) bool {
-	return n.Server == learner && !n.Demoted && (!n.Standby || g.open() > 0)
+	return n.Server == learner && (!n.Demoted || mutant.On("DemotedVotesAgain")) && (!n.Standby || g.open() > 0 || mutant.On("StandbyVotesAtOnce"))
 }
 
 func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
+	if mutant.On("VoterReplacedEarly") {
+		now += uint64(g.absenceLimit()) * 1e6 / 2
+	}
 	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*1e6
 	return n.Server == voter && (n.Demoted || isOverdue && g.count(standsBy) > 0) && g.without(n.Id).count(keepsVote) > 0
 }

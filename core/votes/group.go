@@ -19,6 +19,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // MaxServers is the maximum number of servers in a cluster, with or without a vote.
@@ -150,7 +151,7 @@ func (g Group) Remove(n *logv1.Node) *logv1.Error {
 		return refusal(text.OnlyVoter, n.Name)
 	}
 	open := g.open()
-	if keepsVote(n) {
+	if keepsVote(n) && !mutant.On("RemovedVoterNotReplaced") {
 		open++
 	}
 	n.Server = leaving

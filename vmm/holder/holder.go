@@ -17,6 +17,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // LifetimeSeconds is how long the kernel keeps an address after Renew. The time covers the replacement of a router.
@@ -114,6 +115,8 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []Action) {
 		c.held = c.verified && slices.Contains(configured, c.address)
 		switch {
 		case !c.verified:
+		case c.held && !h.hasLease(now) && mutant.On("AddressEndsWithLease"):
+			actions = append(actions, c.release()...)
 		case c.held:
 			actions = append(actions, c.keep(h.hasLease(now))...)
 		case h.hasLease(now) || c.unanswered >= h.patience():
@@ -135,7 +138,7 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []Action {
 	if c == nil {
 		return nil
 	}
-	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) {
+	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) && !mutant.On("LeasedHolderYields") || mutant.On("HolderNeverYields") {
 		return nil
 	}
 	return c.release()
@@ -191,7 +194,7 @@ func (c *claim) take() []Action {
 
 func (c *claim) keep(hasLease bool) []Action {
 	actions := []Action{{Renew, c.address}}
-	if c.age++; c.age <= burst || hasLease && c.age%refreshTicks == 0 {
+	if c.age++; (c.age <= burst || hasLease && c.age%refreshTicks == 0) && !mutant.On("AddressIsAnnouncedOnce") {
 		actions = append(actions, Action{Announce, c.address})
 	}
 	return actions

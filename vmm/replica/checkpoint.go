@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A checkpoint passes these steps, and no write of the guest waits for any of them:
@@ -157,6 +158,9 @@ func (w *Writer) storeLastLabel() error {
 	last, log := w.label.Checkpoint, w.label.Log
 	if w.allCopiesHave(last) {
 		log = &logv1.ActivityLog{Since: last}
+	}
+	if mutant.On("LogClearedEarly") {
+		log = &logv1.ActivityLog{Since: log.GetSince()}
 	}
 	return w.storeProgress(last, log)
 }

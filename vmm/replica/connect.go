@@ -2,6 +2,7 @@ package replica
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Unconnected returns the mirrors that the caller should connect to.
@@ -60,7 +61,7 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 		l.drop()
 		return false
 	}
-	if w.isNewer(l, has) {
+	if w.isNewer(l, has) && !mutant.On("RollbackUnnoticed") && !mutant.On("NewerMirrorIgnored") {
 		l.newer = has.Confirmed
 		return false
 	}
@@ -69,7 +70,9 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	l.unknown.clear()
 	if areLogsComplete {
 		l.unknown.addLogged(w.label.Log)
-		l.unknown.addLogged(has.Log)
+		if !mutant.On("MirrorsLogIgnored") {
+			l.unknown.addLogged(has.Log)
+		}
 	} else {
 		l.unknown.add(0, w.config.Size)
 	}
@@ -84,6 +87,9 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 		return false
 	}
 
+	if mutant.On("WholeDiskReconciled") {
+		l.unknown.add(0, w.config.Size)
+	}
 	l.adopted = true
 	l.mark = 0
 	if w.isOfSession(has) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // ErrFenced means that a newer session or stream has replaced the caller's.
@@ -111,7 +112,7 @@ func (r *Receiver) grow(size uint64) error {
 // Handle applies the next message of the stream, which is untrusted.
 func (s *Stream) Handle(m Message) (Ack, error) {
 	r := s.receiver
-	if r.stream != s {
+	if r.stream != s && !mutant.On("OldStreamKept") {
 		return Ack{}, ErrFenced
 	}
 	ack, err := s.apply(m)
@@ -169,7 +170,7 @@ func (s *Stream) write(m Message) error {
 		return ErrProtocol
 	}
 
-	if m.Kind != Write {
+	if m.Kind != Write && !(mutant.On("MirrorRepairNotSaved") && m.Kind == Repair) {
 		if m.Length > maxRun*r.config.Chunk {
 			return ErrProtocol
 		}
@@ -183,7 +184,7 @@ func (s *Stream) write(m Message) error {
 		}
 		s.isCatchingUp = false
 	}
-	if m.Kind != Repair {
+	if m.Kind != Repair && !(mutant.On("DiscardNotLogged") && m.Data == nil) {
 		if err := r.logRange(m.Offset, m.Length, r.config.Region); err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 const (
@@ -96,7 +97,7 @@ func (w *Writer) changeSet() {
 	}
 
 	next := w.nextProposal()
-	if next.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_ADD {
+	if next.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_ADD && !mutant.On("MembersStoredLate") {
 		w.storeMembers() // a restored cluster must wait for each copy that could have been promoted
 	}
 	w.propose(next)
@@ -122,7 +123,7 @@ func (w *Writer) nextProposal() *logv1.SetChange {
 		switch {
 		case l.newer != nil:
 			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
-		case isJoining && l.whole >= l.joinAt:
+		case isJoining && (l.whole >= l.joinAt || mutant.On("AddBeforeFlush")):
 			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_ADD, Id: l.peer.Id}
 		case w.isScrubDone(l):
 			return l.scrub.result(l.peer.Id)
@@ -177,7 +178,7 @@ func (w *Writer) checkDeadlines(l *link) {
 	}
 
 	// The age of the oldest message counts, and not that of the last answer: a mirror could answer drop by drop.
-	if w.isLagging(l) {
+	if w.isLagging(l) && !(mutant.On("AnyAnswerCounts") && w.now-l.silentSince <= Timeout) {
 		l.dropAsUnreliable()
 		w.hangUp(l)
 	}
@@ -185,7 +186,7 @@ func (w *Writer) checkDeadlines(l *link) {
 		l.dropAsUnreliable()
 	}
 	// A mirror could also keep a flush waiting with new streams, each of which it answers in time.
-	if w.delaysGuest(l) {
+	if w.delaysGuest(l) && !mutant.On("AnyAnswerCounts") {
 		l.dropAsUnreliable()
 	}
 

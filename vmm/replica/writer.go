@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Effects are the outputs of a Writer. No method may call the Writer.
@@ -130,6 +131,10 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 		w.propose(&logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
+		if mutant.On("NoSyncAtStart") {
+			w.Synced(w.number)
+			return
+		}
 		w.effects.Sync(w.number)
 	case w.phase > syncing:
 		w.updateLinks()
@@ -202,6 +207,14 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 		return err
 	}
 	isNewRegion := !isLogged(w.label.Log, offset, length)
+	if mutant.On("DiscardNotLogged") && data == nil {
+		w.checkpoints.isNeeded = true
+		err := w.file.Write(offset, length, nil)
+		for _, l := range w.links {
+			l.dirty.add(offset, length)
+		}
+		return err
+	}
 	if err := w.logRange(offset, length, w.config.Region); err != nil {
 		return err
 	}
@@ -335,7 +348,7 @@ func (w *Writer) step() {
 	}
 
 	w.changeSet()
-	if w.phase == reconciling && w.mayOpen() {
+	if w.phase == reconciling && (w.mayOpen() || mutant.On("OpenAtOnce")) {
 		w.enter(open)
 		w.hasOpened = true
 		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
@@ -368,7 +381,7 @@ func (w *Writer) isDurable(number uint64) bool { return w.synced >= number && w.
 // isMirrored is isDurable without the local file.
 func (w *Writer) isMirrored(number uint64) bool {
 	return !slices.ContainsFunc(w.links, func(l *link) bool {
-		return l.counted && l.whole < number
+		return l.counted && l.whole < number && !(mutant.On("AnswerBeforeDrop") && l.dropping) && !(mutant.On("OpenAddForgotten") && !l.peer.InSync)
 	})
 }
 

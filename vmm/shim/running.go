@@ -1,5 +1,7 @@
 package shim
 
+import "github.com/blixard/blixard/sim/mutant"
+
 // This file has the phase Running: extensions of the page, requests of daemons, and the end of the
 // program.
 
@@ -73,7 +75,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 	c := m.Change
 	switch {
 	case c != nil && c.Rebind && !c.Armed && in.Path == c.Path:
-		if why := m.badPage(in); why != "" {
+		if why := m.badPage(in); why != "" && !mutant.On("RebindToAnyPage") {
 			return m.finishChange(now, ErrorPage+": "+why)
 		}
 		if now >= in.Page.Deadline {
@@ -83,7 +85,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 		return []Output{{Kind: Arm, Deadline: c.Deadline}}
 	case in.Path != m.Path || m.Path == "":
 		return nil
-	case c != nil || m.badPage(in) != "" || in.Page.Host != m.Host || in.Page.Deadline <= m.Deadline:
+	case c != nil || m.badPage(in) != "" || in.Page.Host != m.Host || in.Page.Deadline <= m.Deadline || mutant.On("TimerNotMoved"):
 		// The page is unchanged or not valid, so the timer stays at D.
 		return m.scheduleRead(now)
 	}

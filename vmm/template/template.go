@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -20,7 +21,7 @@ func Suits(a vmm.Action) bool {
 	switch {
 	case a.Verb != vmm.Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU:
 		return false
-	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF:
+	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF && !mutant.On("TemplateOffIgnored"):
 		return false
 	}
 	return s.GetImage().GetProgram() != nil && s.GetImage().GetCmdline() == "" &&
@@ -37,6 +38,9 @@ type Key struct {
 
 // Name returns the name of the template.
 func (k Key) Name() string {
+	if mutant.On("TemplateOfAnotherMachine") {
+		k.Machine = nil
+	}
 	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", k)))
 }
 
@@ -56,7 +60,7 @@ type Use struct {
 func Unused(all []Use, now, maxIdle int64, limit int) (names []string) {
 	newestFirst := slices.SortedStableFunc(slices.Values(all), func(a, b Use) int { return cmp.Compare(b.At, a.At) })
 	for i, u := range newestFirst {
-		if i >= limit || now-u.At > maxIdle {
+		if i >= limit && !mutant.On("TemplatesUnbounded") || now-u.At > maxIdle {
 			names = append(names, u.Name)
 		}
 	}

@@ -31,7 +31,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/storage/blockserver/file.go", "changes disks and labels in place"},
 	{"core/bolt/wal.go", "appends to a log in place"},
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
-	{"cmd/blixard/cli/project/build.go", "writes a temporary Dockerfile"},
+	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},
 	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},
 }
 

@@ -1,7 +1,7 @@
 // Package cli is the command line of Blixard: the root of the grammar, help and completion.
 //
 // A command is a struct whose fields are its flags, as kong reads them. The command groups vm, storage,
-// cluster and fleet declare the commands, and are ordinary clients of the public API. A command's Run
+// cluster and deploy declare the commands, and are ordinary clients of the public API. A command's Run
 // method takes any of these arguments:
 //
 //	*session.Session   the connection to the cluster, which is opened before Run

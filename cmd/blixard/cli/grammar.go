@@ -3,9 +3,8 @@ package cli
 import (
 	"strings"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/browser"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
-	"github.com/blixard/blixard/cmd/blixard/cli/fleet"
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
@@ -49,7 +48,7 @@ type rootCmd struct {
 	Tag    storage.TagCmd    `cmd:"" docker:"" group:"Images:" help:"Give a container image one more name."`
 	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
-	Deploy   fleet.DeployCmd     `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
+	Deploy   deploy.DeployCmd    `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
 	VM       vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
 	Node     cluster.NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
@@ -61,7 +60,7 @@ type rootCmd struct {
 	Kernel   storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`
 	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address  cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
-	Web      browser.WebCmd      `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
+	Web      cluster.WebCmd      `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
 	Up       cluster.UpCmd       `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
 	Serve    cluster.ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
 	Shutdown cluster.ShutdownCmd `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
@@ -81,9 +80,9 @@ type rootCmd struct {
 	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`
 	Version    versionCmd    `cmd:"" group:"This program:" help:"Show the version."`
 
-	Container containerCmd     `cmd:"" hidden:"" group:"Daily work:" help:"Delete ended VMs. Docker's other commands in this group are the daily ones."`
-	Modules   fleet.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
-	Sim       simCmd           `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
+	Container containerCmd      `cmd:"" hidden:"" group:"Daily work:" help:"Delete ended VMs. Docker's other commands in this group are the daily ones."`
+	Modules   deploy.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
+	Sim       simCmd            `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
 }
 
 // shortenCommand replaces Docker's longer names, such as 'container ls'. A second copy of these commands in

@@ -3,7 +3,7 @@ package session
 import (
 	"slices"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
+	"github.com/blixard/blixard/cmd/blixard/cli/session/contexts"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 

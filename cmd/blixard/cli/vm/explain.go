@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 

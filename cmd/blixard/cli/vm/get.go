@@ -2,8 +2,8 @@ package vm
 
 import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 

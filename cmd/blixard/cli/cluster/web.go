@@ -1,5 +1,4 @@
-// Package browser has the command 'blixard web'.
-package browser
+package cluster
 
 import (
 	"context"
@@ -10,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/fleet"
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -47,7 +46,7 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	defer listener.Close()
 
 	var login loginFile
-	config.Client, config.Deployer = s.Client, fleet.PastedDeployer{Session: s}
+	config.Client, config.Deployer = s.Client, deploy.PastedDeployer{Session: s}
 	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
 	config.OnLogin = func() {
 		login.remove()
@@ -62,11 +61,11 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	if c.Open {
 		go login.open(s.Err)
 	}
-	return serve(ctx, listener, handler)
+	return serveConsole(ctx, listener, handler)
 }
 
-// serve returns when ctx has ended, and the deploys have released their locks.
-func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
+// serveConsole returns when ctx has ended, and the deploys have released their locks.
+func serveConsole(ctx context.Context, listener net.Listener, handler http.Handler) error {
 	server := &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
 		BaseContext: func(net.Listener) context.Context { return ctx }}
 	failed := make(chan error, 1)

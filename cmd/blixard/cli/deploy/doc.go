@@ -1,5 +1,5 @@
-// Package fleet has 'blixard deploy' and 'blixard modules'.
+// Package deploy has 'blixard deploy' and 'blixard modules'.
 //
 // A deploy reads a compose file, spec files or a flake, prints the plan, asks, and shows the progress.
 // Package core/rollout makes its decisions, and rpc/deploy sends its requests.
-package fleet
+package deploy

@@ -16,6 +16,12 @@ func TestLinksHaveTargets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	nested, err := filepath.Glob("*/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pages = append(pages, nested...)
+
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	links := 0
 	for _, page := range append(pages, "../README.md", "../CONTRIBUTING.md") {

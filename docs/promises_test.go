@@ -15,7 +15,7 @@ func TestEachPromiseHasAnExistingGuard(t *testing.T) {
 	list := findInFile(t, "../sim/check/check.go", `var Names = \[\]string\{([^}]*)`)
 	checkers, tests := splitNames(strings.Join(list, ",")), listTests(t)
 	var used []string
-	for _, row := range findInFile(t, "promises.md", `(?m)^\|(.*)`) {
+	for _, row := range findInFile(t, "spec/promises.md", `(?m)^\|(.*)`) {
 		if row == " promise | checkers | tests |" || row == "---|---|---|" {
 			continue
 		}
@@ -34,7 +34,7 @@ func TestEachPromiseHasAnExistingGuard(t *testing.T) {
 	}
 	for _, name := range checkers {
 		if !slices.Contains(used, name) {
-			t.Errorf("docs/promises.md has no row for the checker %s", name)
+			t.Errorf("docs/spec/promises.md has no row for the checker %s", name)
 		}
 	}
 }

@@ -56,7 +56,7 @@ func validate(schema *jsonschema.Schema, file []byte) error {
 // The schema and the reader accept each example file, and each example of the documentation.
 func TestExamplesAreValid(t *testing.T) {
 	schema, block, name := compileSchema(t), regexp.MustCompile("(?s)```yaml\n(.*?)```"), regexp.MustCompile(`(?m)^name:`)
-	for pattern, least := range map[string]int{"../../testdata/specs/*.yaml": 30, "../../docs/*.md": 10, "../../*.md": 0} {
+	for pattern, least := range map[string]int{"../../testdata/specs/*.yaml": 30, "../../docs/*.md": 10, "../../docs/*/*.md": 0, "../../*.md": 0} {
 		files, _ := filepath.Glob(pattern) // the pattern is valid
 		checked := 0
 		for _, file := range files {

@@ -69,7 +69,7 @@ const (
 
 	// roundGap is more than the time between two checkpoints.
 	roundGap = 1500 * time.Millisecond
-	// clearRounds is the number of rounds that make a copy clearly newer. The loss of fewer looks like a power cut (docs/promises.md).
+	// clearRounds is the number of rounds that make a copy clearly newer. The loss of fewer looks like a power cut (docs/spec/promises.md).
 	clearRounds = 4
 	// noticeRounds is the number of rounds for which a damaged copy may stay in the set.
 	noticeRounds = 3

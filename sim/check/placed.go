@@ -159,7 +159,7 @@ func (w *env) mayBeMisplaced(g *world.Guest) bool {
 }
 
 // hasSpecAfterBackup reports whether a guest has continued through a restore with a spec that the backup lacks. The host is
-// about to restart it: see docs/backup.md.
+// about to restart it: see docs/spec/backup.md.
 func (w *env) hasSpecAfterBackup(g *world.Guest) bool {
 	runs := g.Dir.SpecGeneration
 	const skipped = 10_000 // by each restore

@@ -17,7 +17,7 @@ func CheckRestore(w *world.World, saved, restored newest.Records) {
 	}
 }
 
-// ordersOf returns the part of a record that a restore must keep, or nil (docs/backup.md).
+// ordersOf returns the part of a record that a restore must keep, or nil (docs/spec/backup.md).
 func ordersOf(record proto.Message) proto.Message {
 	switch r := record.(type) {
 	case *logv1.VM:

@@ -158,7 +158,7 @@ func (d Disk) noticeLater() {
 }
 
 // watchForLeftover lets a user delete a damaged file, if it is a left-behind disk after the faults have ended. Its host gets no
-// new copy before that, so a VM with other data there would wait (docs/copies.md).
+// new copy before that, so a VM with other data there would wait (docs/spec/copies.md).
 func (f *file) watchForLeftover() {
 	if f.isWatched || f.isRemoved() {
 		return

@@ -50,7 +50,7 @@ func NewModel(w *world.World) *Model {
 			m.version, m.earlier = m.earlier[len(m.earlier)-1], m.earlier[:len(m.earlier)-1]
 		}
 		m.evicted, m.evictedAt = 0, 0
-		maps.DeleteFunc(m.tokens, func(_ string, t *logv1.Token) bool { return t.Kind != apiToken }) // docs/backup.md
+		maps.DeleteFunc(m.tokens, func(_ string, t *logv1.Token) bool { return t.Kind != apiToken }) // docs/spec/backup.md
 	})
 	return m
 }
@@ -78,7 +78,7 @@ func (m *Model) OnAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.
 		}
 	case *logv1.RemoveNodeOp:
 		n := before.NodeByName(op.Name)
-		// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/backup.md).
+		// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/spec/backup.md).
 		mayHaveKeys := n.GetId() < before.Meta().Restored && m.w.Newest.Authority.GetRevision() == resp.Revision
 		if op.Evict && (n.GetServerSince() != 0 || mayHaveKeys) { // a server has seen all tokens
 			m.evicted, m.evictedAt = n.Id, resp.Revision

@@ -82,6 +82,12 @@ func TestDocumentedCommandsParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	nested, err := filepath.Glob("../../../docs/*/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pages = append(pages, nested...)
+
 	root, parsed, k := Grammar().Node, 0, newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
 	for _, page := range append(pages, "../../../README.md", "../../../CONTRIBUTING.md") {
 		b, err := os.ReadFile(page)

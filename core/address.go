@@ -110,7 +110,7 @@ func (s *server) useAddress(id uint64, address string) {
 func (s *server) beginStart(d *disk) {
 	self := s.state.Node(s.id.ID)
 	numbers := []uint64{self.GetStart()}
-	if i := slices.Index(d.starts, self.GetStart()); i >= 0 && !mutant.On("ForgetsUnansweredStarts") {
+	if i := slices.Index(d.starts, self.GetStart()); i >= 0 {
 		numbers = d.starts[i:]
 	}
 	s.starts = starts{numbers: append(numbers, s.startNumber()), contacts: map[uint64]*contact{}, confirmAt: s.now.Boot + contactTimeout}
@@ -313,7 +313,7 @@ func (l *leader) sendAdmission(n *logv1.Node) {
 func (s *server) handleDirectory(d *logv1.Directory) {
 	st := &s.starts
 	// An older state may have a number that this disk has dropped.
-	if (d.Revision >= s.state.Revision() || mutant.On("LaggingServerRefusesStart")) && !slices.Contains(st.numbers, d.Start) {
+	if d.Revision >= s.state.Revision() && !slices.Contains(st.numbers, d.Start) {
 		st.outdated = true
 	}
 	if i := slices.IndexFunc(d.Servers, func(n *logv1.Node) bool { return n.Id == d.LeaderId }); i >= 0 {
@@ -338,7 +338,7 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 func (l *leader) callHost(n *logv1.Node) {
 	v, renew := l.viewOfHost(n.Id), int64(l.state.Settings().GetRenewMs())*milli
 	contactAt := max(v.anySyncAt, v.calledAt)
-	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) && !mutant.On("HostsAreNotCalled") {
+	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}
@@ -347,7 +347,7 @@ func (l *leader) callHost(n *logv1.Node) {
 // callAbsentHosts is callHost for a follower. A host accepts only the servers that it has stored, and
 // the leader may have joined since.
 func (s *server) callAbsentHosts() {
-	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 || mutant.On("HostsAreNotCalled") {
+	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 {
 		return
 	}
 	s.starts.nextCall = s.now.Boot + followerCallInterval

@@ -194,7 +194,7 @@ func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 // is dropped.
 func (h *host) planVM(uid string) {
 	u := h.units[uid]
-	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 && !mutant.On("ActsBeforeAssignments") {
+	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 {
 		return
 	}
 	next := u.Plan
@@ -291,9 +291,6 @@ func (h *host) maybeSync() {
 	}
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
-	}
-	if h.shutdown.begunAt != 0 && mutant.On("ShutdownEndsRenewals") {
-		return
 	}
 	due := h.now.Boot-h.lastRenewalAt >= renew || h.hasNewLeader()
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
@@ -400,9 +397,6 @@ func (h *host) unackedObservations() []*logv1.Observation {
 			list = append(list, o)
 		}
 	}
-	if mutant.On("AssignmentsSentOnce") {
-		h.ackedSequence = h.sequence
-	}
 	slices.SortFunc(list, func(a, b *logv1.Observation) int { return int(int64(a.Sequence) - int64(b.Sequence)) })
 	return list
 }
@@ -480,9 +474,6 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	}
 	if sent >= h.grantedSyncAt {
 		h.grantedSyncAt, h.grantedTime = sent, permit.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
-		if mutant.On("TicketTimeUnknown") {
-			h.grantedTime.Term = 0
-		}
 	}
 	h.takeShutdown(g)
 	h.takeNetworkPage(g)
@@ -675,12 +666,12 @@ func (h *host) dropUnusedLeases(needed map[uint32]struct{}) []uint32 {
 		_, ok := needed[ms]
 		return ok
 	})
-	if len(unused) == 0 || !h.hasAssignments || h.lapsed || mutant.On("OldLeaseIsKept") {
+	if len(unused) == 0 || !h.hasAssignments || h.lapsed {
 		return nil
 	}
 	// any order: one is enough
 	for _, u := range h.units {
-		if u.MayUseOtherLease() && !mutant.On("UsedPageIsDeleted") {
+		if u.MayUseOtherLease() {
 			return nil
 		}
 	}

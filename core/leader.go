@@ -99,9 +99,6 @@ func (l *leader) viewOfHost(id uint64) *hostView {
 // loggedTime returns the current logged time: the base plus the time elapsed on this node since
 // then.
 func (l *leader) loggedTime() uint64 {
-	if mutant.On("LoggedTimeIsWallTime") {
-		return uint64(l.now.Wall)
-	}
 	return l.loggedBase + uint64(l.now.Boot-l.loggedAt)
 }
 
@@ -192,9 +189,6 @@ func (l *leader) tick() {
 	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 	last, _ := l.log.LastIndex()
 	isDue, isIdle := l.now.Boot-l.choreProposedAt >= second, last == l.state.Revision() && !l.writer.busy
-	if mutant.On("DrainsAwaitOtherEntry") && !l.state.Meta().PlaceMore && !l.state.CollectDue(l.loggedTime()) {
-		return
-	}
 	if cluster.NeedsPlaceOp(l.state) && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
 		l.choreProposedAt = l.now.Boot
 		if cluster.NeedsPlaceOp(l.state) {
@@ -225,7 +219,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	switch {
 	case h.Off && (mutant.On("OffThoughResponding") || l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed) && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):
 		l.proposeFence(v, n, &logv1.FenceOp{Off: true})
-	case active && (l.hasWindowPassed(v, n, false) && !(mutant.On("FencesRespondingHost") && v.lastSyncAt == l.electedAt) ||
+	case active && (l.hasWindowPassed(v, n, false) ||
 		mutant.On("NewLeaderFencesAtOnce") && v.lastSyncAt == l.electedAt):
 		l.proposeFence(v, n, &logv1.FenceOp{})
 	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(v, n, true):

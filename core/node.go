@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 type progress = tracker.Progress
@@ -287,7 +286,7 @@ func (n *Node) addressOf(id uint64) string {
 		if node := n.server.state.Node(id); node != nil {
 			return node.Address
 		}
-		if address := n.server.peerAddresses[id]; address != "" && !mutant.On("AnswersOnlyTheKnown") {
+		if address := n.server.peerAddresses[id]; address != "" {
 			return address
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"go.etcd.io/raft/v3"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // rounds batches linearizable reads and grants. Both need proof that a quorum still followed the
@@ -50,7 +49,7 @@ func (r *rounds) requestContext() []byte {
 }
 
 func (r *rounds) maybeStart(s *server) {
-	if r.waiting.isEmpty() || !r.inFlight.isEmpty() || s.leaderID() == 0 || !s.hasCurrentCommit() && !mutant.On("AloneReadsAtOnce") {
+	if r.waiting.isEmpty() || !r.inFlight.isEmpty() || s.leaderID() == 0 || !s.hasCurrentCommit() {
 		return
 	}
 	r.inFlight, r.waiting = r.waiting, ask{}
@@ -116,7 +115,7 @@ func (r *rounds) dropGrants() {
 
 // serveConfirmed answers the requests of the confirmed rounds whose index has been applied.
 func (r *rounds) serveConfirmed(s *server) {
-	for len(r.done) > 0 && (s.state.Revision() >= r.done[0].index || mutant.On("ReadBeforeApplied")) {
+	for len(r.done) > 0 && s.state.Revision() >= r.done[0].index {
 		c := r.done[0]
 		r.done = r.done[1:]
 		for _, q := range c.reads {

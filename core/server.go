@@ -78,9 +78,6 @@ func newServer(n *Node, d *disk) (*server, error) {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
 	readOnly := raft.ReadOnlySafe
-	if mutant.On("LeaseRead") {
-		readOnly = raft.ReadOnlyLeaseBased
-	}
 	s.writer.hardState = d.hard
 	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
 	s.writer.keepEntries = n.cfg.KeepEntries
@@ -146,9 +143,6 @@ func (s *server) stepRaft(in Receive) {
 		s.contactOf(e.From).answeredAt = s.now.Boot
 	}
 	if isFromLeader(m) && e.Address != "" && m.GetTerm() == s.raft.BasicStatus().GetTerm() { // the state may lack the leader's move
-		if mutant.On("AnswersOnlyTheKnown") && s.state.Node(e.From) == nil {
-			return
-		}
 		s.useAddress(e.From, e.Address)
 	}
 }

@@ -136,7 +136,7 @@ func (h *host) takeShutdown(g *logv1.Grant) {
 		return
 	}
 	h.shutdown.recorded, h.shutdown.revision = g.Shutdown, g.ServersRevision
-	if held := g.Shutdown != nil && !mutant.On("CancelStartsAtOnce"); held != h.planContext.Held {
+	if held := g.Shutdown != nil; held != h.planContext.Held {
 		h.planContext.Held = held
 		h.planAll()
 	}

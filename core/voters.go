@@ -93,7 +93,7 @@ func (l *leader) recordAbsences(g votes.Group) {
 		}
 		c, absent := l.contactOf(n.Id), l.isSilent(n.Id)
 		isKnown := absent || n.Id == l.id.ID || c.answeredAt >= l.electedAt
-		if isKnown && (absent || !mutant.On("AbsenceNeverEnds")) && absent != (n.Absence != nil) && l.now.Boot >= c.nextAbsenceProposal {
+		if isKnown && absent != (n.Absence != nil) && l.now.Boot >= c.nextAbsenceProposal {
 			c.nextAbsenceProposal = l.now.Boot + hostProposalRetry
 			l.propose(&logv1.Command{Op: &logv1.Command_Absence{Absence: &logv1.AbsenceOp{NodeId: n.Id, Absent: absent}}})
 		}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/service"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
@@ -65,6 +64,6 @@ func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string 
 	}
 	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {
 		vm := l.state.VMByUID(uid)
-		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere && !mutant.On("SlowHostIsIgnored")
+		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere
 	})
 }

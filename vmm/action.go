@@ -295,9 +295,6 @@ func (e *Exit) isBlameless() bool {
 	if mutant.On("InterruptedIsFault") && e.Reason == "Interrupted" {
 		return false
 	}
-	if mutant.On("RebootIsFailure") && e.Reason == Rebooted {
-		return false
-	}
 	switch e.Reason {
 	case "Lapsed", "Interrupted", "HostRestarted", HostShutdown, Rebooted, CopyLost:
 		return true

@@ -1,7 +1,5 @@
 package vmm
 
-import "github.com/blixard/blixard/sim/mutant"
-
 // A guest never has more memory than it was started with. A newer spec with that much or less takes
 // effect at once, through the balloon. The cluster still reserves the boot size, because a guest
 // under memory pressure deflates its balloon.
@@ -19,9 +17,6 @@ const balloonRetry = 30 * second
 // planBalloon sets a live guest's memory to the size in its newest spec, but at most the boot size.
 func (u *Unit) planBalloon(now int64, c Context) *Action {
 	want := min(u.Want.GetSpec().GetMemoryMib(), u.Seen.BootMiB)
-	if mutant.On("BalloonKept") {
-		want = min(want, max(u.Seen.MemoryMiB, 1))
-	}
 	if want == 0 || want == u.Seen.MemoryMiB {
 		u.balloon = balloon{}
 		return nil

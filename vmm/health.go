@@ -118,12 +118,9 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
 		w.bootingAt = now
 	}
-	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack && !mutant.On("StalledIsUnhealthy") || mutant.On("ProbesNeverFail")
+	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack || mutant.On("ProbesNeverFail")
 	switch {
 	case d.Err == "":
-		if mutant.On("FailuresAddUp") {
-			defer func(n uint32) { w.failures = n }(w.failures)
-		}
 		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
 		if w.successes >= h.HealthyThreshold {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_HEALTHY, ""
@@ -135,7 +132,7 @@ func (u *Unit) finishProbe(now int64, d Done) {
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
-		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && (h.GetCommand() == nil || mutant.On("CommandCheckRestarts"))
+		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
 		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts && !mutant.On("HealthIgnored")
 	}
 }

@@ -117,7 +117,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	case !u.hasLease(now, c):
 		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "the host has no lease")
 		return nil
-	case u.build.builtSpec != u.assignedSpec() && !mutant.On("WaitsWithoutClosure"):
+	case u.build.builtSpec != u.assignedSpec():
 		if u.build.id != 0 && u.build.spec == u.assignedSpec() {
 			return nil
 		}

@@ -171,7 +171,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "the VM resumes from the snapshot "+w.Restore.Name)
 			return u.planKill(now, c)
 		}
-		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() || mutant.On("StoppedUnbuilt") {
+		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() {
 			return u.planStop(now, c)
 		}
 	}
@@ -179,7 +179,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	if a := u.planBuild(now, c); a != nil {
 		return a
 	}
-	if u.bootTimedOut || !u.Seen.Ready && !mutant.On("HungPermanently") && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
+	if u.bootTimedOut || !u.Seen.Ready && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 		u.bootTimedOut = true
 		return u.planKill(now, c)
 	}
@@ -236,7 +236,7 @@ func (u *Unit) resetFailuresIfStable(now int64) {
 
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
-	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) || mutant.On("PauseForgotten") && u.attempt > 1 {
+	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) {
 		u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
 		return nil
 	}
@@ -254,7 +254,7 @@ func (u *Unit) planPause(now int64, c Context) *Action {
 // needsRestart reports whether the live instance must be replaced. The user has requested either a
 // restart, or a switch to the newest spec once it is built.
 func (u *Unit) needsRestart() bool {
-	return u.Want.RunGeneration > u.runGeneration || (u.Want.RestartWhenBuilt || mutant.On("UnaskedRestart")) && u.specGeneration != u.Want.SpecGeneration
+	return u.Want.RunGeneration > u.runGeneration || u.Want.RestartWhenBuilt && u.specGeneration != u.Want.SpecGeneration
 }
 
 // planBuild builds the spec for the next start while the instance runs. The running spec is built
@@ -295,7 +295,7 @@ func (u *Unit) cancelBuild(c Context) *Action {
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	w := u.Want
 	wanted := c.ShutdownAt == 0 && w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
-	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted || mutant.On("StartNotCancelled") {
+	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
 		return nil
 	}
 	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
@@ -317,7 +317,7 @@ func (u *Unit) hasIncarnation(i *logv1.Incarnation) bool {
 
 // wantsInstance reports whether the assignment lets the newest instance continue. A new one also requires Run.
 func (u *Unit) wantsInstance() bool {
-	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration() && !mutant.On("CopyBackStopsGuest")
+	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration()
 }
 
 func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
@@ -367,7 +367,7 @@ func (u *Unit) gracePeriod() int64 {
 }
 
 func (u *Unit) planKill(now int64, c Context) *Action {
-	if u.killedAt != 0 && (mutant.On("KillNotRepeated") || u.waitsUntil(now, u.killedAt+killRetry)) {
+	if u.killedAt != 0 && u.waitsUntil(now, u.killedAt+killRetry) {
 		return nil
 	}
 	u.killedAt = now
@@ -384,7 +384,7 @@ func (u *Unit) planRebind(now int64, c Context) *Action {
 	none := w.Lease == logv1.LeaseClass_LEASE_CLASS_NONE
 	if !u.lease.rebindFailed && u.Seen.PendingLeaseMs == 0 && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease &&
 		(none || u.assignedLease() == u.effectiveLease() &&
-			w.LeaseMs == u.Seen.LeaseMs && (c.Host.Epoch == u.Seen.Epoch || mutant.On("OldEpochIsKept"))) {
+			w.LeaseMs == u.Seen.LeaseMs && c.Host.Epoch == u.Seen.Epoch) {
 		return nil
 	}
 	if !u.hasLease(now, c) || u.waitsUntil(now, u.retryAt) {
@@ -422,7 +422,7 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		if u.build.id != 0 {
 			return u.cancelBuild(c)
 		}
-		if u.status.reason == "RemoveFailed" && (mutant.On("RemoveNotRepeated") || u.waitsUntil(now, u.retryAt)) || u.allowedDisposal() == nil {
+		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) || u.allowedDisposal() == nil {
 			return nil
 		}
 		return u.orderRemove(c)
@@ -449,7 +449,7 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_DELETING, "Removed", "nothing of it is left on this host")
 			return nil
 		}
-		if u.status.reason == "RemoveFailed" && (mutant.On("RemoveUnanswered") || u.waitsUntil(now, u.retryAt)) {
+		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
 		return u.orderRemove(c)
@@ -491,7 +491,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.reportDeadline) {
 		return nil
 	}
-	if !w.Run && !mutant.On("StoppedRestarts") {
+	if !w.Run {
 		u.failures, u.retryAt = 0, 0
 		message := "the VM was stopped by its user"
 		if u.exitForced {
@@ -502,10 +502,6 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	switch {
 	case w.RunGeneration > max(u.runGeneration, u.backoffResetRun):
-		if mutant.On("RestartKeepsBackoff") {
-			u.backoffResetRun, u.failures = w.RunGeneration, 0
-			break
-		}
 		u.backoffResetRun, u.failures, u.retryAt = w.RunGeneration, 0, 0
 	case w.RunGeneration <= u.runGeneration && !u.mayRestart():
 		u.finished = true
@@ -592,7 +588,7 @@ func (u *Unit) fallbackAssignment() *logv1.Assignment {
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {
 	if u.incarnation != u.Want.GetIncarnation().GetIndex() || u.exitedAttempt == 0 || u.exitedAttempt < u.attempt ||
-		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 || mutant.On("PolicyIgnored") {
+		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 {
 		return true
 	}
 	policy := u.Want.GetSpec().GetRestart()

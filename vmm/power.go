@@ -14,7 +14,7 @@ func (u *Unit) stopOrder() *logv1.PowerOrder {
 	if o == nil || o.StopGraceMs == nil {
 		return nil
 	}
-	if (u.incarnation > o.Revision || u.runGeneration > o.RunGeneration) && !mutant.On("OrderedGraceStays") {
+	if u.incarnation > o.Revision || u.runGeneration > o.RunGeneration {
 		return nil
 	}
 	return o

@@ -20,7 +20,7 @@ type Runners struct {
 
 // ForGeneration returns Current if it was built for a spec generation, and "" otherwise.
 func (r Runners) ForGeneration(generation uint32) string {
-	if r.Generation != generation && !mutant.On("StaleBuild") {
+	if r.Generation != generation {
 		return ""
 	}
 	return r.Current

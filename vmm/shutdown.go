@@ -9,7 +9,7 @@ import (
 const HostShutdown = "HostShutdown"
 
 func (c Context) forbidsStarts() bool {
-	return c.ShutdownAt != 0 && !mutant.On("StartsDuringShutdown") || c.Held
+	return c.ShutdownAt != 0 || c.Held
 }
 
 // ShutDown replaces Plan on a host that shuts down before it has received its assignments. ShutDown

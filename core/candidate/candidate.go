@@ -35,7 +35,7 @@ func Host(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	host.Labels, host.Nix, host.Links, host.BridgeHelper = Labels(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
 	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect() && !h.Lapsed, h.GetShutdown() != nil
 	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil || h.Lapsed
-	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable && !mutant.On("KVMIsAssumed"), f.GetDiskFiles()
+	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
 	if d := f.GetDiskShortage(); d != nil && !mutant.On("FullHostTaken") {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
@@ -82,7 +82,7 @@ func Capabilities(f *logv1.HypervisorFact) hypervisor.Set {
 
 func IsSchedulable(n *logv1.Node) bool {
 	h := n.GetHost()
-	return h != nil && h.Facts != nil && h.Shutdown == nil && (!n.Cordoned || mutant.On("CordonIgnored")) && !n.Lost && !h.Suspect &&
+	return h != nil && h.Facts != nil && h.Shutdown == nil && !n.Cordoned && !n.Lost && !h.Suspect &&
 		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
@@ -169,7 +169,7 @@ func hypervisorClass(h *logv1.HypervisorFact) string {
 // "". The target would need the ports while the source still uses them.
 func WhyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
 	space, ports := from.GetHost().GetFacts().GetPortSpace(), vm.Placement.Ports
-	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() || mutant.On("MoveWithinOneMachine") {
+	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
 		return ""
 	}
 	return text.PortStillForwarded.With(from.Name, Port(ports[0]).String())

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -118,7 +117,7 @@ func (s *State) UploadTarget(p *logv1.VMSnapshot) (to *logv1.Node, ready *logv1.
 	now := s.Snapshot(p.GetName())
 	switch {
 	case now == nil || now.Uid != p.Uid:
-	case now.State == logv1.SnapshotState_SNAPSHOT_STATE_READY && !mutant.On("RetryRefused"):
+	case now.State == logv1.SnapshotState_SNAPSHOT_STATE_READY:
 		return nil, now
 	case now.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING:
 		return s.Node(now.NodeId), nil

@@ -35,7 +35,7 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
 	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	s.fillTakenPorts(h, need, vm.Uid)
-	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil && !mutant.On("StartSkipsCapacity") {
+	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, records.HostPorts(vm.Spec)

@@ -82,7 +82,7 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	}
 	r := clone(old)
 	at, has := slices.BinarySearch(r.Nodes, op.NodeId)
-	restartsGrace := !op.Gone && isUnused(old) && !mutant.On("UploadKeepsHour") // a client that uploads a file again is about to use it
+	restartsGrace := !op.Gone && isUnused(old) // a client that uploads a file again is about to use it
 	if restartsGrace {
 		r.UnusedSince = 0
 	}

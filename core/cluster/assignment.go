@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
@@ -51,9 +50,6 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		a.Run = a.Run && !StoppedForMigration(vm)
 	}
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
-	if mutant.On("BootLostInMove") {
-		a.ArrivingBoot = nil
-	}
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), reserve.DevicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)

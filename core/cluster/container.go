@@ -33,7 +33,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 		reference, _ := vmspec.ImageReference("", c.Reference)
 		image = s.Image(reference)
 	}
-	if i := old.GetSpec().GetImage(); i.GetProgram() != nil && !mutant.On("UpdateChangesKernel") { // a restored backup has a plain spec
+	if i := old.GetSpec().GetImage(); i.GetProgram() != nil { // a restored backup has a plain spec
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
 	}
 	if was != nil && was.Reference == c.Reference && !op.ResolveImage && !mutant.On("UpdateFollowsTag") {

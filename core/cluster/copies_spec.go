@@ -15,7 +15,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -30,7 +29,7 @@ func ownVolume(s *State, vm *logv1.VM, disk string) *logv1.ClusterVolume {
 // ownHolds returns a hold of each volume that a VM owns, also of those that its spec has dropped.
 func ownHolds(s *State, vm *logv1.VM) (holds []*logv1.VolumeHold) {
 	s.idx.Replicated.Ascend(vm.Name+".", func(name string, _ struct{}) bool {
-		if v := s.Volume(name); v.Owner == vm.Uid && !mutant.On("DroppedVolumeOutlivesVM") {
+		if v := s.Volume(name); v.Owner == vm.Uid {
 			holds = append(holds, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		}
 		return strings.HasPrefix(name, vm.Name+".")
@@ -53,7 +52,7 @@ func ownOvercommit(s *State, spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
 
 // checkCopyCount refuses more copies than the cluster has hosts.
 func checkCopyCount(s *State, count uint32) *logv1.Response {
-	if count > 1 && int(count) > s.hostCount || mutant.On("CopiesNeedSpareHost") && count > 1 && int(count) == s.hostCount {
+	if count > 1 && int(count) > s.hostCount {
 		return refuseField("spec.copies", text.CopiesNeedHosts, count, s.hostCount)
 	}
 	return nil

@@ -61,9 +61,6 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	}
 	revision, ok := command.RequestRevision(id)
 	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
-	if mutant.On("RestoreWithoutFloor") {
-		floor = getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex()
-	}
 	switch {
 	case !ok:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
@@ -77,9 +74,6 @@ func (tx *tx) checkRequestID() *logv1.Response {
 
 func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
-		return
-	}
-	if mutant.On("RefusalNotRemembered") && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
 		return
 	}
 	if resp.GetError() != nil {
@@ -148,7 +142,7 @@ func (s *State) oldestOfBusiest() (key string) {
 	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		user, id := splitDedupeKey(k[len(dedupePrefix):])
-		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals || mutant.On("FutureRefusalDisplaced")) {
+		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
 			key = k
 		}
 		skipped++

@@ -132,7 +132,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 
 // retryDrains schedules advanceDrains, after a change that may unblock a drain.
 func (tx *tx) retryDrains() {
-	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0 && !mutant.On("DrainForgets")
+	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
 // touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or on a host that is being emptied.
@@ -179,7 +179,7 @@ func (tx *tx) advanceDrains() {
 
 // evacuateHost orders the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
 func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
-	if n.Host.Shutdown == nil || isUnresponsive(n) || mutant.On("NoEvacuation") {
+	if n.Host.Shutdown == nil || isUnresponsive(n) {
 		return
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {

@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Package ipam decides on ranges, addresses and published ports. Package nettable carries them to the hosts.
@@ -90,7 +89,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 		return noNetwork(op.Name)
 	case n.Name == vmspec.DefaultNetwork:
 		return refuse(code, text.DefaultNetworkKept)
-	case count > 0 && !(mutant.On("LastUserIsIgnored") && count == 1):
+	case count > 0:
 		return refuse(code, text.NetworkInUse, count, op.Name, vm)
 	}
 	tx.deleteRecord(networkKey(op.Name))

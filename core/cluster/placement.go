@@ -157,7 +157,7 @@ func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 		}
 		for i, id := range nodes {
 			by, taken := s.idx.PortOwners.Get(portKey(id, key))
-			if !taken || by == uid || mutant.On("PortsIgnored") {
+			if !taken || by == uid {
 				continue
 			}
 			t := schedule.Taken{Port: p, By: s.VMByUID(by).GetName()}
@@ -467,7 +467,7 @@ func (tx *tx) placePending() {
 	for _, name := range names {
 		none = tx.placeWaiting(tx.VM(name), none)
 	}
-	if len(names) < tx.retention.PerEntry || mutant.On("PlacementEndsWithEntry") {
+	if len(names) < tx.retention.PerEntry {
 		tx.meta.PlaceMore, tx.meta.PlaceAfter, tx.meta.PlaceAgain = tx.meta.PlaceAgain, nil, false
 	}
 }
@@ -515,6 +515,6 @@ func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
 // retryPending schedules a new pass over all waiting VMs and drains, after a change that may let a
 // VM fit.
 func (tx *tx) retryPending() {
-	tx.meta.PlaceMore, tx.meta.PlaceAfter = !mutant.On("NotFreed"), nil
+	tx.meta.PlaceMore, tx.meta.PlaceAfter = true, nil
 	tx.retryDrains()
 }

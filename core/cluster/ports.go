@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A flake's microvm.forwardPorts are open on its own host only, so placement accounts them for each host. Package
@@ -19,7 +18,7 @@ func portKey(node uint64, p *logv1.HostPort) string {
 // them is unavailable on all.
 func (s *State) nodesSharingPorts(id uint64) []uint64 {
 	nodes := []uint64{id}
-	if space := s.Node(id).GetHost().GetFacts().GetPortSpace(); space != "" && !mutant.On("PortSpaceIgnored") {
+	if space := s.Node(id).GetHost().GetFacts().GetPortSpace(); space != "" {
 		s.idx.PortSpaces.Ascend(space+"/", func(k string, other uint64) bool {
 			if !strings.HasPrefix(k, space+"/") {
 				return false

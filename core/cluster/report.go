@@ -112,7 +112,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		tx.shrinkPlacement(vm, n)
 	}
 	if current && !vm.Deallocated && (!vm.Run || records.HasFinished(vm)) &&
-		(o.Phase == logv1.Phase_PHASE_STOPPED || mutant.On("DeallocatedWhileStopping") && o.Phase == logv1.Phase_PHASE_STOPPING) {
+		o.Phase == logv1.Phase_PHASE_STOPPED {
 		dropOldHolds(vm) // the next start uses the newest spec
 		reserve.Deallocate(vm, n)
 		tx.retryPending()

@@ -118,7 +118,7 @@ func (tx *tx) resetVMsAfterRestore() {
 	})
 	for _, vm := range all {
 		vm = copyVM(vm)
-		if records.HasFinished(vm) && !mutant.On("RestoreSkipsAdmission") {
+		if records.HasFinished(vm) {
 			vm.FinishedRun += generationGap
 		}
 		vm.RunGeneration += generationGap

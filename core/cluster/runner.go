@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
@@ -42,7 +41,7 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 // then replaces the recorded one.
 func (tx *tx) observeRunner(vm *logv1.VM, node uint64, o *logv1.Observation) {
 	r := o.Runner
-	if r.GetStorePath() == "" || o.BuiltGeneration != vm.SpecGeneration && !mutant.On("OldBuildCounts") {
+	if r.GetStorePath() == "" || o.BuiltGeneration != vm.SpecGeneration {
 		return
 	}
 	if vm.Runner.GetStorePath() != r.StorePath {

@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A session owns the temporary results of a client's multi-step operation, as its items:
@@ -70,7 +69,7 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 	}
 	n := 0
 	for p := range tx.Sessions {
-		if n++; lock != "" && p.Lock == lock && !p.Ended && !mutant.On("LockIsShared") {
+		if n++; lock != "" && p.Lock == lock && !p.Ended {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, p.Owner)
 		}
 	}
@@ -120,7 +119,7 @@ func (tx *tx) keepVolumes(vm *logv1.VM) {
 // expiredSession returns the first session that has expired at loggedTime, or nil.
 func (s *State) expiredSession(loggedTime uint64) (due *logv1.Session) {
 	s.Sessions(func(p *logv1.Session) bool {
-		if p.Deadline < loggedTime && !mutant.On("SessionStays") {
+		if p.Deadline < loggedTime {
 			due = p
 		}
 		return due == nil

@@ -34,9 +34,6 @@ func (s *State) Unsettled(vm *logv1.VM) bool {
 	if !s.meta.GetUnsettled() {
 		return false
 	}
-	if mutant.On("NewVMsWait") {
-		return true
-	}
 	return !strings.HasPrefix(vm.Uid, strconv.FormatUint(s.meta.Generation, 10)+"-") ||
 		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !ipam.IsRouted(a) })
 }

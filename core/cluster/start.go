@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A VM may fail to start because of its host: the disk is full, a port is taken, a program is
@@ -44,7 +43,7 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
 		return
 	}
-	if mutant.On("StaysAtTakenPort") || !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
+	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
 		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || records.IsMigratingOffline(vm) {
 		return
 	}

@@ -262,7 +262,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
 	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
-	if atLeast == nil && !mutant.On("LayerRecounted") {
+	if atLeast == nil {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())

@@ -20,7 +20,7 @@ func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
 
 // createFrom creates a VM, which starts from a snapshot if from is not nil.
 func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
-	if op.Name == "" && op.NamePrefix != "" && !mutant.On("NamePrefixIgnored") {
+	if op.Name == "" && op.NamePrefix != "" {
 		op = clone(op)
 		op.Name = tx.generateName(op.NamePrefix)
 	}

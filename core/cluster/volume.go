@@ -174,9 +174,7 @@ func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	if !mutant.On("VolumeUnaccounted") {
-		reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
-	}
+	reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -533,16 +531,14 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		}
 	case v.Replication.GetSearching():
 		return v.Status
-	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade() && !mutant.On("VolumeLossUnreported"):
+	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
 
 		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
 		}
-	case mutant.On("GrowingVolumeIsLost") && v.Status.GetMade() && r.SizeMib < v.Spec.SizeMib:
-		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-	case lacksData && !mutant.On("ShrunkVolumeNotLost"):
+	case lacksData:
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		if r.Replication.GetLabel().GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
 			st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED

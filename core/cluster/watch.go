@@ -2,7 +2,6 @@ package cluster
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // News is the difference between an earlier revision and the current state. News contains the
@@ -26,9 +25,6 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		return News{}, false
 	}
 	from := sortKey(after + 1)
-	if mutant.On("WatchSkips") && after != 0 {
-		from = sortKey(after + 2)
-	}
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
 		r := getRecord[Resource](s, key)
 		n.Add(s, r)
@@ -85,9 +81,6 @@ func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) [
 // addTombstone records the removal of a resource for watchers. Beyond the retention limit, the
 // oldest tombstone is dropped.
 func (tx *tx) addTombstone(r *logv1.Removed) {
-	if mutant.On("WatchForgets") {
-		return
-	}
 	r.Revision = tx.index
 	tx.putRecord(removedPrefix+sortKey(tx.index)+r.Uid+"/"+r.Name, r)
 	if tx.tombstoneCount <= tx.retention.Removals {
@@ -96,13 +89,7 @@ func (tx *tx) addTombstone(r *logv1.Removed) {
 	oldest := ""
 	tx.records.Ascend(removedPrefix, func(k string, r record) bool {
 		oldest, tx.meta.RemovedFloor = k, max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
-		if mutant.On("FloorFallsAfterRestore") {
-			tx.meta.RemovedFloor = r.msg.(*logv1.Removed).Revision
-		}
 		return false
 	})
-	if mutant.On("RemovalsDroppedSilently") {
-		tx.meta.RemovedFloor = tx.meta.Restored
-	}
 	tx.deleteRecord(oldest)
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Survives reports whether a VM would start on another host with all its data, if its host were lost now.
@@ -403,7 +402,7 @@ func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 		}
 	}
 	for _, h := range vm.Volumes {
-		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetImage() == nil && !mutant.On("MirrorLacksBuild") {
+		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetImage() == nil {
 			add(v.NodeId)
 			for _, c := range v.Copies {
 				if c.Mirror != nil {

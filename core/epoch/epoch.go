@@ -108,7 +108,7 @@ func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutd
 	case reported == nil:
 		return nil
 	case recorded == nil:
-		return &logv1.Shutdown{Index: index, Complete: reported.Complete && mutant.On("LateShutdownCompletes")}
+		return &logv1.Shutdown{Index: index}
 	case reported.Complete && reported.Index == recorded.Index && !recorded.Complete:
 		return reported
 	}

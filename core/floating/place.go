@@ -34,7 +34,7 @@ func standing(n *logv1.Node) rank {
 		return unresponsive
 	case h.Shutdown != nil:
 		return shuttingDown
-	case n.Drain != nil && !mutant.On("DrainKeepsAddress"):
+	case n.Drain != nil:
 		return drained
 	}
 	return ready
@@ -121,7 +121,7 @@ func (s Site) recordProbe(f *logv1.FloatingAddress) (Change, bool) {
 		return Change{}, false
 	}
 	f = logv1.Clone(f)
-	if r.UsedBy != "" && !mutant.On("AnsweredProbeIsIgnored") {
+	if r.UsedBy != "" {
 		f.UsedBy, f.NodeId = r.UsedBy, 0
 		return Change{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 	}

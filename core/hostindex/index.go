@@ -18,7 +18,6 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // Index has the hosts that are not lost. The zero value is empty.
@@ -216,7 +215,7 @@ func (x *Index) smallestTree(n *schedule.Need) *tree {
 	smallest, _ := x.trees.Get(allHosts)
 	// any order: each of the trees has all hosts that fit
 	for key, value := range n.Require {
-		if t, _ := x.trees.Get(key + "=" + value); value != "" && t.len() < smallest.len() && !mutant.On("LabelsIgnored") { // a missing label equals ""
+		if t, _ := x.trees.Get(key + "=" + value); value != "" && t.len() < smallest.len() { // a missing label equals ""
 			smallest = t
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/schedule"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // traits is a set of abilities of a host.
@@ -98,11 +97,8 @@ type demand struct {
 func demandOf(n *schedule.Need) demand {
 	routed := len(n.Networks) > 0
 	d := demand{need: n, capacity: amountsOf(n.Resources), labels: sketchOf(n.Require), deviceKind: device}
-	if mutant.On("LabelsIgnored") {
-		d.labels = labelSketch{}
-	}
 	d.traits = nix.onlyIf(n.Nix) | bridges.onlyIf(n.Bridges) | bridgeHelper.onlyIf(n.BridgeHelper) | diskFiles.onlyIf(n.DiskFiles) |
-		shares.onlyIf(n.Shares && !mutant.On("SharesIgnored")) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits)
+		shares.onlyIf(n.Shares) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits)
 	for _, k := range n.Accept {
 		d.choices = append(d.choices, hypervisorTrait(k.ID).onlyIf(!n.Nix)|kvm.onlyIf(k.KVM)|root.onlyIf(routed && k.Taps))
 	}

@@ -1,7 +1,5 @@
 package hostindex
 
-import "github.com/blixard/blixard/sim/mutant"
-
 // tree is an immutable treap of hosts (Seidel and Aragon, 1996): a search tree by their keys, and a heap by their
 // priorities. Nil is the empty tree. The B-tree of package sorted can't store a value for each subtree.
 type tree struct {
@@ -23,7 +21,7 @@ func mix(p uint64) uint64 {
 
 func newTree(left *tree, h *host, right *tree) *tree {
 	t := &tree{left: left, right: right, host: h, size: left.len() + 1 + right.len(), most: h.offer}
-	if left != nil && !mutant.On("FreeHostOverlooked") {
+	if left != nil {
 		t.most.include(&left.most)
 	}
 	if right != nil {

@@ -125,7 +125,7 @@ func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publicati
 			return !ok && key < end
 		})
 	}
-	return found, ok && !mutant.On("PortPublishedTwice")
+	return found, ok
 }
 
 // PublisherAt returns the name of a VM that limits a published port to an address, or "".
@@ -184,7 +184,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
 				return errPublished(field, p, o)
 			}
-			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil && !(isStart && mutant.On("StartKeepsLostPort")) {
+			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil {
 				return err
 			}
 		}

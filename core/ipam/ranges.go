@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // The sizes of the ranges that the cluster chooses, as prefix lengths.
@@ -38,9 +37,7 @@ type Site struct {
 // UpdateNetwork replaces the entries of the record old with those of now. Either may be nil.
 func (x *Index) UpdateNetwork(old, now *logv1.ClusterNetwork) {
 	if p, err := netip.ParsePrefix(old.GetSpec().GetCidr()); err == nil {
-		if !mutant.On("DeletedNetworkKeepsRange") {
-			x.networks.Delete(firstOf(p))
-		}
+		x.networks.Delete(firstOf(p))
 		x.ranges.remove(firstOf(p), lastOf(p))
 	}
 	if n, ok := subnetOf(old); ok {

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // A Receiver turns the pages that reach a host into a sequence of changes without gaps. Each change leads to the
@@ -35,7 +34,7 @@ func (r *Receiver) Receive(p *logv1.NetworkPage) (more bool) {
 		r.pending = nil
 	case p.Table.Full || p.To.GetRemovals() < has.GetRemovals() || p.To.GetRows() <= has.GetRows():
 		return false
-	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals) && !mutant.On("LostPageIsIgnored"):
+	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals):
 		return true
 	}
 	r.cursor, r.pending = p.To, merge(r.pending, p.Table)

@@ -49,11 +49,11 @@ func Stamp(old, record proto.Message, index uint64) {
 
 // sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
 func sameEndpoint(a, b *logv1.VM) bool {
-	if len(b.Attachments) > 0 && service.StateOf(a) != service.StateOf(b) && !mutant.On("ReplicaStateIsNotRouted") {
+	if len(b.Attachments) > 0 && service.StateOf(a) != service.StateOf(b) {
 		return false
 	}
 	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
-		a.Deallocated == b.Deallocated && (a.Placement.GetNodeId() == b.Placement.GetNodeId() || mutant.On("MoveIsNotRouted")) {
+		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
 		return true
 	}
 	return logv1.Equal(endpointOf(a), endpointOf(b))

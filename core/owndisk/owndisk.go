@@ -50,7 +50,7 @@ func WaitsForHost(vm *logv1.VM) bool {
 	if mutant.On("LayerDoesNotWait") && vm.Spec.GetImage().GetProgram() != nil && len(vm.Volumes) == 0 {
 		return false
 	}
-	return HoldsData(vm) && (len(vm.CopyNodes) == 0 || mutant.On("CopiedVMWaits"))
+	return HoldsData(vm) && len(vm.CopyNodes) == 0
 }
 
 // StaysWithData reports whether a VM has disks that it would lack on another host.

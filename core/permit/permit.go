@@ -71,12 +71,12 @@ func (o Orders) Require(target uint64, u Use) bool {
 				return true
 			}
 			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
-				return src.Artifact.Digest == u.Object && !mutant.On("NoTicketForImage")
+				return src.Artifact.Digest == u.Object
 			})
 		case logv1.Purpose_PURPOSE_DIRECTORY:
 			return isMigration && m.Offline && !mutant.On("NoTicketForDisks") && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		case logv1.Purpose_PURPOSE_MIGRATION:
-			return isMigration && !m.Offline && !mutant.On("NoTicketForMove") && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+			return isMigration && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
 		}
 		return isBuild(a.Runner) || isBuild(a.Fallback.GetRunner())
 	}
@@ -84,5 +84,5 @@ func (o Orders) Require(target uint64, u Use) bool {
 		return u.Purpose == logv1.Purpose_PURPOSE_IMAGE && requires(&logv1.Assignment{Sources: v.Replication.GetPrefetch()})
 	}
 	return slices.ContainsFunc(o.Assignments, requires) || slices.ContainsFunc(o.Volumes, prefetches) ||
-		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) && !mutant.On("NoTicketForPrebuild") })
+		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) })
 }

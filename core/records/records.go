@@ -24,7 +24,7 @@ func HasEnded(vm *logv1.VM) bool {
 
 // NeedsHost reports whether a VM waits to be placed.
 func NeedsHost(vm *logv1.VM) bool {
-	return vm.Placement == nil && vm.Run && !vm.Deleting && (!HasFinished(vm) || mutant.On("FinishedIsRepeated"))
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !HasFinished(vm)
 }
 
 // WrittenSpec returns a VM's spec as its user wrote it, without defaults.

@@ -444,7 +444,7 @@ func (c *Change) isAddedReplica() bool {
 
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
 func (p *Plan) planRollback() error {
-	if len(p.Groups) == 0 && !mutant.On("RollbackOfNothing") {
+	if len(p.Groups) == 0 {
 		return refuse("check the name of the fleet", "the fleet %q has no VMs", p.Fleet.Name)
 	}
 	for _, c := range filter(p.Changes(), func(c *Change) bool { return c.record.Number == p.last.Number || c.record.Pending != 0 }) {

@@ -270,7 +270,7 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		return false, nil
 	case st.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
 		return problem("is unhealthy", st.HealthMessage)
-	case !isServing(v.seen) && !mutant.On("HealthIsNotAwaited"):
+	case !isServing(v.seen):
 		v.upMs = nil
 		return false, nil
 	}

@@ -187,7 +187,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Only != 0 && need.Only != h.ID {
 		to = append(to, Obstacle{Kind: Snapshot})
 	}
-	if h.Cordoned && !mutant.On("CordonIgnored") {
+	if h.Cordoned {
 		to = append(to, Obstacle{Kind: Cordoned})
 	}
 	if h.Suspect {
@@ -208,7 +208,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Nix && !h.Nix {
 		to = append(to, Obstacle{Kind: Nix})
 	}
-	if len(need.Require) > 0 && !mutant.On("LabelsIgnored") {
+	if len(need.Require) > 0 {
 		to = appendLabelObstacles(to, h, need)
 	}
 	if need.Bridges && !h.Bridges {
@@ -217,7 +217,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if len(need.Networks) > 0 {
 		to = appendNetworkObstacles(to, h, need)
 	}
-	if need.Shares && !h.Shares && !mutant.On("SharesIgnored") {
+	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
 	for _, f := range need.Directories {
@@ -255,9 +255,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		}
 	}
 	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
-	if !mutant.On("MemoryIgnored") {
-		to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
-	}
+	to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
 	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
 }
 

@@ -68,7 +68,7 @@ func (s Site) IsFor(vm *logv1.VM, name string) bool {
 // CheckSpec returns an error if a spec names a secret that does not exist.
 func (s Site) CheckSpec(spec *logv1.VMSpec) *logv1.Error {
 	for i, m := range spec.GetSecrets() {
-		if s.Secret(m.Secret) == nil && !mutant.On("SpecNamesDeletedSecret") {
+		if s.Secret(m.Secret) == nil {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
 		}
 	}

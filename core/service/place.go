@@ -18,7 +18,7 @@ func Places(replicas []*logv1.VM, labels func(node uint64) map[string]string) (l
 		if records.IsMigrating(r) {
 			p = r.Migration.Other
 		}
-		if p != nil && !p.Leaving && r.Run && !records.HasFinished(r) && r.StandInFor == "" && !mutant.On("ReplicasAreNotSpread") {
+		if p != nil && !p.Leaving && r.Run && !records.HasFinished(r) && r.StandInFor == "" {
 			list = append(list, schedule.Replica{UID: r.Uid, Host: p.NodeId, Zone: labels(p.NodeId)[schedule.ZoneLabel]})
 		}
 	}

@@ -37,7 +37,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
 	}
-	if was := old.GetImage(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetImage())) && !mutant.On("UpdateChangesKernel") {
+	if was := old.GetImage(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetImage())) {
 		return invalidField("spec.image.kernel", text.KernelChanged)
 	}
 	for _, d := range old.GetImage().GetDisks() {

@@ -57,7 +57,7 @@ func (g Group) isJoinDue(_ Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
-	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) && !mutant.On("EmptyLearnerVotes") {
+	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) {
 		return false
 	}
 	if !n.Standby || len(g.Meta.Voters) > 1 || !slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) }) {
@@ -77,7 +77,7 @@ func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
 }
 
 func (g Group) mayGainVote(n *logv1.Node) bool {
-	return n.Server == learner && (!n.Demoted || mutant.On("DemotedVotesAgain")) && (!n.Standby || g.open() > 0 || mutant.On("StandbyVotesAtOnce"))
+	return n.Server == learner && !n.Demoted && (!n.Standby || g.open() > 0)
 }
 
 func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {

@@ -19,7 +19,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
 )
 
 // MaxServers is the maximum number of servers in a cluster, with or without a vote.
@@ -151,7 +150,7 @@ func (g Group) Remove(n *logv1.Node) *logv1.Error {
 		return refusal(text.OnlyVoter, n.Name)
 	}
 	open := g.open()
-	if keepsVote(n) && !mutant.On("RemovedVoterNotReplaced") {
+	if keepsVote(n) {
 		open++
 	}
 	n.Server = leaving

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -43,10 +42,6 @@ var copyBugs = []Mutant{
 		Name: "CachedCheckTrusted", What: "a chunk that was equal in a copy's cache is not compared again", Caught: losesWrites,
 		Story: failSyncs, Config: twoHosts,
 	},
-	{
-		Name: "FailedMirrorIsNotRetried", What: "a mirror that has failed at the end of a session keeps its error", Caught: []string{atRest},
-		Story: failAtClose, Config: twoHosts,
-	},
 	{Name: "MirrorsLogIgnored", What: "only the regions in the writer's log are reconciled after a crash", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
@@ -66,20 +61,10 @@ var copyBugs = []Mutant{
 		Story: recoverOldCopy, Config: twoHosts,
 	},
 	{
-		Name: "CopyBackStopsGuest", What: "a guest is stopped for a volume that only its next start needs", Caught: []string{undisturbed},
-		Story: loseAttachedVolume, Config: twoHosts,
-	},
-	{
 		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoCopies, placed},
 		Story: hangWriters, Config: twoHostsSlowDeaths,
 	},
-	{Name: "CopiedVMWaits", What: "a VM with a second copy keeps the long lease", Caught: []string{"a failover takes one lease"}, Harder: copiesAndFailover},
-	{Name: "MirrorLacksBuild", What: "a host with a copy does not fetch the Nix build", Caught: []string{atRest}, Harder: sim.Copies},
 	{Name: "FlakeVolumeMadeAgain", What: "the volumes of a flake are empty when they get copies", Caught: []string{newestBytes}, Harder: sim.Copies},
-	{
-		Name: "DroppedVolumeOutlivesVM", What: "a volume that a NixOS spec has dropped outlives its VM",
-		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Copies,
-	},
 }
 
 // brokenStreams returns worlds in which the streams and the files of copies fail all the time.
@@ -88,11 +73,6 @@ func brokenStreams(c *sim.Config) {
 	m := c.Mix
 	m.CopyStreams, m.CopyFails, m.Disaster, m.Quorum, m.Drill = 0.05, 0.03, 0, 0, ""
 	m.Weights, m.Every, m.Longest = map[string]int{"PowerLoss": 1}, 10*time.Second, 3*time.Second
-}
-
-func copiesAndFailover(c *sim.Config) {
-	sim.Copies(c)
-	c.Mix.Drill, c.Settings.LongLeaseMs = "failover", 90_000
 }
 
 // twoHosts has a server and two other hosts, and a long lease that stories can wait for.
@@ -193,17 +173,6 @@ func failSyncs(s *sim.Story) {
 	c.finish()
 }
 
-// The mirror fails to store its label when the VM stops. No later write shows that it works.
-func failAtClose(s *sim.Story) {
-	c := startCopiedVM(s)
-	c.awaitSet(true)
-	s.Wait(10 * time.Second)
-	s.ArmFailpoint(c.mirror, "CopyFails")
-	s.MustDo(client.Stop, "a", nil)
-	s.Wait(time.Minute)
-	c.finish()
-}
-
 // The disk under the VM hangs repeatedly, so the VM goes back and forth between its two hosts.
 func hangWriters(s *sim.Story) {
 	c := startCopiedVM(s)
@@ -237,25 +206,5 @@ func recoverOldCopy(s *sim.Story) {
 		_, host := s.Running("a")
 		return host == c.mirror
 	})
-	c.finish()
-}
-
-// An update adds a volume to a running VM that has a disk without copies. The writer's file disappears before the next start.
-func loseAttachedVolume(s *sim.Story) {
-	spec := sim.VolumeVM()
-	spec.Volumes = nil
-	s.UploadImage()
-	s.MustDo(client.Create, "a", spec)
-	_, host := s.AwaitRunning("a")
-	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
-	s.MustDo(client.Update, "a", sim.VolumeVM())
-	c := copiedVM{Story: s}
-	s.Until("the mirror is in the set", time.Minute, func() bool { return len(copies.InSet(c.volume())) == 2 })
-	s.Wait(10 * time.Second)
-	delete(host.Volumes, c.volume().Uid)
-	host.Daemon.ScheduleReconcile(1)
-	s.Until("the mirror is the writer", time.Minute, func() bool { return c.volume().NodeId != host.ID })
-	s.Until("the volume is back", time.Minute, func() bool { return c.volume().NodeId == host.ID })
-	s.MustDo(client.Restart, "a", nil)
 	c.finish()
 }

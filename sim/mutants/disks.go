@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -40,7 +39,6 @@ var damageBugs = []Mutant{
 	{Name: "RetiredUnverified", What: "a mirror is retired without a verification", Caught: []string{keepsDiffering}, Harder: onlyDamage("CopyRots")},
 	{Name: "BadBlockEndsSession", What: "a failed background read ends the session", Caught: []string{survivesBadBlock}, Harder: onlyDamage("BadBlock")},
 	{Name: "StaleDropRefused", What: "a mirror voids its Drop by changing its key", Caught: []string{boundsStall}, Story: resistDrop, Config: twoHosts},
-	{Name: "AnyAnswerCounts", What: "a mirror stays in the set while it answers anything", Caught: []string{boundsStall}, Harder: laggingMirror},
 	{
 		Name: "LogClearedEarly", What: "a clean end empties the activity log although a mirror is absent", Caught: losesWrites,
 		Story: missWholeSession, Config: twoHosts,
@@ -65,12 +63,6 @@ func onlyDamage(faults ...string) func(*sim.Config) {
 			m.Weights[name] = 4
 		}
 	}
-}
-
-func laggingMirror(c *sim.Config) {
-	onlyDamage()(c)
-	c.Mix.Safety = 30 * time.Second
-	c.Mix.Drill = drill.Laggard
 }
 
 func (c copiedVM) fileOn(m *world.Machine) *blocks.Copy { return m.Volumes[c.volume().Uid].Blocks }

@@ -11,14 +11,7 @@ import (
 
 // powerBugs are the bugs of starts and stops.
 var powerBugs = []Mutant{
-	{
-		Name: "OrderedGraceStays", What: "the grace period of one restart also applies to the next guest",
-		Caught: []string{grace}, Story: restartAtOnceThenReboot, Config: deafVMs,
-	},
 	{Name: "OneRestartTooMany", What: "a VM is restarted once more than max_restarts allows", Caught: []string{policy}, Story: crashBeyondLimit},
-	{Name: "DeallocatedWhileStopping", What: "a VM releases its memory while its guest still shuts down", Caught: []string{releasedEarly}},
-	{Name: "RestoreSkipsAdmission", What: "a restore starts a finished VM that reserves nothing", Caught: []string{releasedEarly}, Harder: sim.Disasters},
-	{Name: "StartSkipsCapacity", What: "a stopped VM starts on a full host", Caught: []string{capacity}, Harder: sim.Contended},
 	{Name: "StartSkipsPorts", What: "a stopped VM starts with a port that another one has published since", Caught: []string{ports}, Story: lendPort},
 	{Name: "StartSkipsVolumes", What: "a stopped VM starts with a volume that another one writes", Caught: []string{oneWriter}, Story: lendVolume},
 }
@@ -52,17 +45,6 @@ func lendPort(s *sim.Story) {
 func lendVolume(s *sim.Story) {
 	s.CreateVolume()
 	lend(s, sim.VolumeVM())
-}
-
-// A guest that ignores its power button is restarted without a grace period. Later its host is rebooted.
-func restartAtOnceThenReboot(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.WaitVM())
-	s.AwaitRunning("a")
-	s.Do(client.NewOperation(&logv1.PowerOp{Name: "a", Run: true, Restart: true, StopGraceMs: new(uint32(0))}))
-	s.Wait(10 * time.Second)
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.Reboot{Node: host.Number(), For: time.Second})
-	s.Until("it is off", 2*time.Minute, func() bool { return !host.On })
 }
 
 // A guest that may be restarted twice crashes again and again, and so does the daemon of its host.

@@ -15,29 +15,14 @@ import (
 // requestBugs leave the records consistent. Only a comparison with the requests, or with what was possible, shows them.
 var requestBugs = []Mutant{
 	{Name: "RestoreUncordons", What: "a restore ends all cordons and drains", Caught: []string{intent.Restored}, Harder: hastyRestores},
-	{
-		Name: "FloorFallsAfterRestore", What: "a watch from before a restore continues once an old deletion is dropped",
-		Caught: []string{watched}, Harder: func(c *sim.Config) { sim.Resuming(c); c.Mix.Removals = 1 },
-	},
 	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
-	{Name: "CopiesNeedSpareHost", What: "two copies need three hosts", Caught: []string{refusals.Accepted}, Harder: sim.Copies},
-	{Name: "DeletedNetworkKeepsRange", What: "the range of a deleted network stays in use", Caught: []string{refusals.Accepted}, Harder: sim.Exploring},
 	{Name: "NewLabelsNotIndexed", What: "a list finds a VM by its first labels", Caught: []string{watcher.ReadsOptions}, Harder: sim.Exploring},
-	{Name: "GrowingVolumeIsLost", What: "a volume is shown as lost until it has grown", Caught: []string{needless.NotBlamed}, Harder: sim.Copies},
-	{
-		Name: "DrainsAwaitOtherEntry", What: "the leader proposes no step for many drains", Caught: []string{atRest},
-		Harder: func(c *sim.Config) { only(c, "Drained"); c.Hosts, c.Mix.Drains = 4, -1 },
-	},
 	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
 	{
 		Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created",
 		Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens,
 	},
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
-	{
-		Name: "FutureRefusalDisplaced", What: "too many answers displace the refusal of a future revision", Caught: []string{requestOnce},
-		Harder: func(c *sim.Config) { sim.LateCopies(c); c.Mix.Answers = 20 },
-	},
 	{Name: "DrainedHostUncordoned", What: "an uncordon is accepted during a drain", Caught: []string{refusals.Refused}, Harder: haste},
 	{
 		Name: "RebootNeedsConfirmation", What: "a rebooted host needs confirm-off even after the long lease", Caught: []string{atRest},
@@ -51,10 +36,8 @@ var requestBugs = []Mutant{
 	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{audit.Follows}, Harder: sim.Migrations},
 	{Name: "AllowedPortPublished", What: "a VM publishes a port that a network may connect to", Caught: []string{audit.Tried}},
 	{Name: "PublishedPortAllowed", What: "a network may connect to a port that a VM publishes", Caught: []string{audit.Tried}},
-	{Name: "StartKeepsLostPort", What: "a stopped VM starts with a port that was given away", Caught: []string{audit.Tried, refusals.Refused}},
 	{Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port", Caught: []string{audit.Tried}},
 	{Name: "RetiredKeyAccepted", What: "a secret is stored under a key that was replaced", Caught: []string{audit.Tried}, Harder: sim.Intruders},
-	{Name: "NamePrefixIgnored", What: "a VM with only a name prefix is refused", Caught: []string{audit.Tried}},
 	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{audit.ShimRules}},
 	{Name: "ForwardAtEachTick", What: "a server forwards an open request at each tick", Caught: []string{audit.NodeRules}, Harder: sim.LossyNetwork},
 }

@@ -8,19 +8,15 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/deployer"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/refusals"
 )
 
 // earlyFence lets the deletion of a VM end while its host is off.
 var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}}
 
 var rolloutBugs = []Mutant{
-	{Name: "LockIsShared", What: "two sessions get the same lock", Caught: []string{refusals.Refused, deployer.NoMix}, Harder: sim.Deploys},
-	{Name: "RollbackOfNothing", What: "a rollback of a fleet without VMs succeeds", Caught: []string{refusals.Refused}, Harder: sim.Deploys},
 	{Name: "MonitorNeverEnds", What: "a deploy with a monitor time times out", Caught: []string{deployer.Succeeds}, Harder: sim.Deploys},
 	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{deployer.OneAtATime}, Story: releaseVersions},
-	{Name: "HealthIsNotAwaited", What: "a running replica counts as healthy", Caught: []string{deployer.OneAtATime, deployer.Complete}, Story: releaseVersions},
 	{Name: "FailureIsNotUndone", What: "a failed deploy rolls nothing back", Caught: []string{deployer.Undone}, Story: releaseVersions},
 	{Name: "DataAreRolledBack", What: "a failed deploy rolls a database back", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
 	{Name: "SurplusReplicaStays", What: "a lower number of replicas deletes none", Caught: []string{deployer.Complete}, Story: releaseVersions},

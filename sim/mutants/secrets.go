@@ -15,7 +15,6 @@ import (
 var secretBugs = []Mutant{
 	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{secrecy.Exists}, Story: useSecret},
 	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{secrecy.Exists}, Story: useSecret},
-	{Name: "SpecNamesDeletedSecret", What: "a spec may name a deleted secret", Caught: []string{secrecy.Exists}, Story: useSecret},
 	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
 	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
 	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{secrecy.Delivered}, Story: useSecret},

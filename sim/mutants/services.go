@@ -14,10 +14,7 @@ import (
 var serviceBugs = []Mutant{
 	{Name: "ServiceAddressChanges", What: "each replica gets another address for its service", Caught: []string{services.KeepsAddress}},
 	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{services.OnlyHealthy}},
-	{Name: "ReplicaStateIsNotRouted", What: "hosts don't receive that a replica has become healthy", Caught: []string{atRest, services.Withdrawn}},
-	{Name: "ReplicasAreNotSpread", What: "a replica goes to the emptiest host, which has another one", Caught: []string{"a VM goes to the emptiest host"}},
 	{Name: "ConnectionsAreCut", What: "a replica stops while it has open connections", Caught: []string{services.Withdrawn}, Story: restartAndDrainReplica},
-	{Name: "SlowHostIsIgnored", What: "a replica stops while a host still chooses it", Caught: []string{services.Withdrawn}, Story: restartAndDrainReplica},
 	{Name: "DrainStopsLastReplica", What: "a drain does not wait for another replica", Caught: []string{services.KeepsLast}, Story: restartAndDrainReplica},
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/needless"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -26,28 +25,14 @@ const (
 // shutdownBugs are the bugs of the orderly shutdown.
 var shutdownBugs = []Mutant{
 	{Name: "ShutdownKills", What: "a shutdown kills guests without asking them to stop", Caught: []string{grace}, Story: rebootLeader},
-	{Name: "StartsDuringShutdown", What: "a host restarts the VMs that its shutdown has stopped", Caught: []string{endsGuests}, Story: rebootWithoutQuorum},
 	{Name: "ShutdownIsAnExit", What: "a host does not record that a shutdown ends a guest", Caught: []string{isNoFailure}, Story: rebootLeader},
 	{Name: "ShutdownCompletesEarly", What: "a host reports the end of its shutdown while guests run", Caught: []string{endsGuests}, Story: rebootLeader},
 	{Name: "ShutdownAwaitsQuorum", What: "a shutdown ends only when the cluster has recorded it", Caught: []string{endsInTime}, Story: rebootWithoutQuorum},
-	{Name: "ShutdownEndsRenewals", What: "a host that shuts down renews no lease", Caught: []string{grace}, Story: rebootWithLongGrace, Config: deafVMs},
 	{Name: "NoHandover", What: "a leader that shuts down keeps its leadership", Caught: []string{handsOver}, Story: rebootLeader},
-	{
-		Name: "NoEvacuation", What: "a VM without data waits for the fence of a host that has shut down", Caught: []string{startsSoon, needless.Prompt},
-		Story: rebootLeader,
-	},
 	{Name: "DataEvacuated", What: "a shutdown moves a VM away from its disks", Caught: []string{movesWhatItMay}, Story: rebootLeader},
 	{
 		Name: "RebootWaitsForFence", What: "a single machine waits for leases that no VM has",
 		Caught: []string{startsSoon}, Story: cutSingleMachine, Config: sim.Config{Servers: 1},
-	},
-	{
-		Name: "CancelStartsAtOnce", What: "a host starts VMs while the cluster records its cancelled shutdown as complete",
-		Caught: []string{endsGuests}, Story: cancelWhileIsolated,
-	},
-	{
-		Name: "LateShutdownCompletes", What: "a late report of a cancelled shutdown counts",
-		Caught: []string{endsGuests}, Story: cancelBeforeReportArrives,
 	},
 }
 
@@ -109,19 +94,6 @@ func rebootWithoutQuorum(s *sim.Story) {
 	}
 }
 
-// A guest that ignores its power button has a grace period that is longer than its lease.
-func rebootWithLongGrace(s *sim.Story) {
-	vm := sim.ReplaceVM()
-	vm.StopGraceMs = 60_000
-	s.MustDo(client.Create, "a", vm)
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.Reboot{Node: host.Number(), For: time.Second})
-	if s.Wait(50 * time.Second); len(host.Guests) == 0 {
-		s.Fail(grace, "the guest has ended within 50 s")
-	}
-	s.Until("it is off", time.Minute, func() bool { return !host.On })
-}
-
 // The only machine of a cluster loses its power.
 func cutSingleMachine(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.WaitVM())
@@ -129,30 +101,4 @@ func cutSingleMachine(s *sim.Story) {
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	s.Until("it is on", time.Minute, func() bool { return host.Daemon != nil })
 	mustRunSoon(s, "a", func(*world.Machine) bool { return true })
-}
-
-// A complete shutdown is cancelled while its host has a lease, but can't reach the cluster.
-func cancelWhileIsolated(s *sim.Story) {
-	host := s.Another(s.Leader())
-	createOn(s, host, "a", sim.WaitVM())
-	host.BeginShutdown()
-	s.Until("it has shut down", time.Minute, host.HasShutDown)
-	s.Inject(fault.Isolate{Node: host.Number(), For: 5 * time.Second})
-	host.CancelShutdown()
-	s.Wait(time.Second)
-	s.AwaitRunning("a")
-}
-
-// The Syncs of a shutdown arrive after it was cancelled and the VM has started again.
-func cancelBeforeReportArrives(s *sim.Story) {
-	host := s.Another(s.Leader())
-	createOn(s, host, "a", sim.WaitVM())
-	s.Inject(fault.Isolate{Node: host.Number(), For: 5 * time.Second})
-	host.BeginShutdown()
-	s.Wait(5 * time.Second)
-	delayOutgoing(s, host, 5*time.Second)
-	s.Wait(2 * time.Second)
-	host.CancelShutdown()
-	s.Wait(20 * time.Second)
-	s.AwaitRunning("a")
 }

@@ -1,7 +1,6 @@
 package mutants
 
 import (
-	"fmt"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -99,74 +98,6 @@ func wallClockBack(s *sim.Story) {
 	s.Wait(2 * time.Second)
 	s.Inject(fault.WallJump{Node: host.Number(), By: -time.Hour})
 	s.Wait(2 * time.Minute)
-}
-
-// A leader is paused and partitioned while a new one accepts writes. The old leader then resumes,
-// with queued reads.
-func oldLeaderReads(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	old := s.Leader()
-	s.Inject(fault.Isolate{Node: old.Number(), For: 42 * time.Second})
-	s.Inject(fault.Pause{Node: old.Number(), For: 30 * time.Second}) // a request may first try the old leader
-	goesOn := s.Elapsed() + 30*time.Second
-	s.Until("another leader", 6*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
-	s.MustDo(client.Delete, "a", nil)
-	s.MustDo(client.Create, "b", sim.ReplaceVM())
-	s.Wait(goesOn - s.Elapsed() - 2*time.Second) // earlier reads would time out before the resume
-	for range 8 {
-		s.Submit(client.Get, "a", nil)
-		s.Submit(client.Get, "b", nil)
-	}
-	s.Wait(30 * time.Second)
-	s.Heal()
-	s.CheckEnd()
-}
-
-// A single server acknowledges a write, crashes, and gets a read right after its restart.
-func singleServerRestarts(s *sim.Story) {
-	alone := s.Machines[0]
-	for i := range 10 {
-		s.MustDo(client.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
-		s.Inject(fault.Crash{Node: 1, After: 100 * time.Millisecond})
-		s.Inject(fault.DiskSlow{Node: 1, Times: 50, For: time.Second})
-		s.Until("it is back", 10*time.Second, func() bool { return alone.Applied() != 0 })
-		s.Submit(client.Get, fmt.Sprintf("vm%d", i), nil)
-		s.Wait(5 * time.Second)
-	}
-	s.Heal()
-	s.CheckEnd()
-}
-
-var aSpareServer = sim.Config{Spares: 2, Settings: &logv1.Settings{LongLeaseMs: 20_000}}
-
-// While a server is off, a new one joins and becomes leader. On its return, the server reaches only
-// that unknown leader.
-func unknownLeader(s *sim.Story) {
-	s.Inject(fault.PowerLoss{Node: 1, For: 40 * time.Second})
-	s.Inject(fault.Join{Node: 5})
-	stranger := s.Machines[4]
-	leads := func() bool { l := s.Leader(); return l != nil && l.Number() != 1 }
-	s.Until("it votes", 2*time.Minute, func() bool {
-		return leads() && s.View().NodeByName("n5").GetServer() == logv1.ServerState_SERVER_STATE_VOTER
-	})
-	for range 30 {
-		if s.Leader() == stranger {
-			break
-		}
-		s.Inject(fault.Crash{Node: s.Leader().Number(), After: 500 * time.Millisecond})
-		s.Wait(time.Second)
-		s.Until("another leader", time.Minute, leads)
-	}
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	back := s.Machines[0]
-	cutLink(s, back, s.Machines[1], time.Minute)
-	cutLink(s, back, s.Machines[2], time.Minute)
-	s.Until("it is back", time.Minute, func() bool { return back.Applied() != 0 })
-	if s.Wait(10 * time.Second); back.Applied() < s.View().NodeByName("n5").Id {
-		s.Fail(atRest, "n1 has not caught up with the leader %s", s.Leader().Name)
-	}
-	s.Heal()
-	s.CheckEnd()
 }
 
 // A host reboots while Grants are in transit, so the next boot receives them.

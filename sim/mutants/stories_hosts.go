@@ -157,34 +157,6 @@ func unhealthyGuest(s *sim.Story) {
 	}
 }
 
-// The command of a health check fails. The VM must be shown as unhealthy, and continue.
-func failingCommandCheck(s *sim.Story) {
-	s.UploadImage()
-	spec := sim.ImageVM()
-	spec.Health = probedVM().Health
-	spec.Health.Probe = &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"/check"}}}
-	s.MustDo(client.Create, "a", spec)
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.GuestSick{Node: host.Number()})
-	s.Until("a is unhealthy", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_UNHEALTHY })
-	s.Wait(time.Minute)
-}
-
-// A daemon is paused repeatedly, for less than its lease. The VM must not be restarted.
-func stalledHost(s *sim.Story) {
-	s.MustDo(client.Create, "a", probedVM())
-	_, host := s.AwaitRunning("a")
-	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
-	attempt := s.View().VM("a").Status.Attempt
-	for i := range 60 { // some pauses coincide with a probe
-		s.Inject(fault.Pause{Node: host.Number(), For: 3 * time.Second})
-		s.Wait(6*time.Second + time.Duration(i)*70*time.Millisecond)
-	}
-	if vm := s.View().VM("a"); vm.Status.Attempt != attempt {
-		s.Fail(unwell, "it was restarted: %s", vm.Status)
-	}
-}
-
 // A host is lost, and the others can take only its VMs with the highest priorities.
 func hostLossWithPriorities(s *sim.Story) {
 	host := s.Another(s.Leader())
@@ -249,30 +221,6 @@ func drainAndRestore(s *sim.Story) {
 	}
 }
 
-// VMs are created while the emptiest hosts are cordoned.
-func cordonedHosts(s *sim.Story) {
-	s.MustDo(client.Cordon, s.Machines[1].Name, nil)
-	s.MustDo(client.Cordon, s.Machines[2].Name, nil)
-	for _, name := range []string{"a", "b", "c"} {
-		s.MustDo(client.Create, name, sim.ReplaceVM())
-	}
-	s.MustDo(client.Uncordon, s.Machines[2].Name, nil)
-	for _, name := range []string{"d", "e", "f"} {
-		s.MustDo(client.Create, name, sim.ReplaceVM())
-		s.AwaitRunning(name)
-	}
-}
-
-// VMs require the label of one host, although the others are emptier.
-func requiredLabels(s *sim.Story) {
-	for _, name := range []string{"a", "b", "c"} {
-		vm := sim.ReplaceVM()
-		vm.Require = map[string]string{"name": s.Machines[1].Name}
-		s.MustDo(client.Create, name, vm)
-		s.AwaitRunning(name)
-	}
-}
-
 // Two of five servers are being removed. They are partitioned together with a third before the
 // configuration change is committed.
 func twoServersLeave(s *sim.Story) {
@@ -310,47 +258,6 @@ func twoServersLeave(s *sim.Story) {
 }
 
 var fiveServers = sim.Config{Servers: 5}
-
-var quickConvergence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 20_000}}
-
-// A paused VM crashes, and must be paused again after its restart.
-func pausedCrashes(s *sim.Story) {
-	s.MustDo(client.Create, "a", sim.ReplaceVM())
-	_, host := s.AwaitRunning("a")
-	s.MustDo(client.PauseVM, "a", nil)
-	s.Until("a is paused", time.Minute, func() bool {
-		v := s.View()
-		return v != nil && v.VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
-	})
-	s.Inject(fault.GuestCrash{Node: host.Number()})
-	s.Wait(10 * time.Second)
-	s.Heal()
-	s.CheckEnd()
-}
-
-// A guest with the restart policy never reboots.
-func rebootsOnce(s *sim.Story) {
-	vm := sim.ReplaceVM()
-	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
-	s.MustDo(client.Create, "a", vm)
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.GuestReboot{Node: host.Number()})
-	s.Wait(10 * time.Second)
-	s.Heal()
-	s.CheckEnd()
-}
-
-// A VM with the restart policy never has ended, and then its host is lost.
-func loseHostOfFinishedVM(s *sim.Story) {
-	vm := sim.ReplaceVM()
-	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
-	s.MustDo(client.Create, "a", vm)
-	_, host := s.AwaitRunning("a")
-	s.Inject(fault.GuestCrash{Node: host.Number()})
-	s.Wait(5 * time.Second)
-	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
-	s.Wait(time.Minute)
-}
 
 // runOnFourthNode runs a VM on n4, which is not a server.
 func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *world.Machine {

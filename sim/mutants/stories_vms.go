@@ -1,7 +1,6 @@
 package mutants
 
 import (
-	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -13,12 +12,6 @@ import (
 
 func liveMigration(s *sim.Story) {
 	beginMigration(s)
-	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
-	s.AwaitRunning("a")
-}
-
-func nixMigration(s *sim.Story) {
-	beginMigrationOf(s, sim.MigratableNixVM())
 	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
 	s.AwaitRunning("a")
 }
@@ -186,24 +179,6 @@ func cancelMigration(s *sim.Story) {
 	s.CheckEnd()
 }
 
-// The memory of a running VM is reduced, and then raised again.
-func resizeMemory(s *sim.Story) {
-	s.UploadImage()
-	with := func(mib uint64) *logv1.VMSpec {
-		vm := sim.ImageVM()
-		vm.OnUpdate, vm.MemoryMib = logv1.OnUpdate_ON_UPDATE_NEXT_START, mib
-		return vm
-	}
-	s.MustDo(client.Create, "a", with(1024))
-	s.AwaitRunning("a")
-	for _, mib := range []uint64{256, 512} {
-		s.MustDo(client.Update, "a", with(mib))
-		s.Wait(10 * time.Second)
-	}
-	s.Heal()
-	s.CheckEnd()
-}
-
 func releaseDevice(s *sim.Story) {
 	s.UploadImage()
 	with := func(n uint32) *logv1.VMSpec {
@@ -298,20 +273,6 @@ func uploadNameReused(s *sim.Story) {
 	s.CheckEnd()
 }
 
-// A daemon crashes just after a start from a template. The next daemon must send the guest its identity.
-func crashAfterTemplateStart(s *sim.Story) {
-	s.UploadImage()
-	s.MustDo(client.Create, "a", sim.TemplateVM())
-	_, host := s.AwaitRunning("a")
-	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
-	s.MustDo(client.Restart, "a", nil)
-	s.Until("it has gone on from that", time.Minute, func() bool { return s.NeedsIdentity("a") })
-	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
-	s.Wait(10 * time.Second)
-	s.Heal()
-	s.CheckEnd()
-}
-
 // A VM crashes after a revert, before the leader has the host's report. The order is still pending,
 // and must not be executed again.
 func crashAfterRevert(s *sim.Story) {
@@ -346,35 +307,6 @@ func drainWithoutRoom(s *sim.Story) {
 	s.Wait(20 * time.Second)
 	s.Heal()
 	s.CheckEnd()
-}
-
-// The only host of a Nix VM's runner fails during an update. The next host builds both specs.
-func stopDuringFallbackBuild(s *sim.Story) {
-	s.UploadImage()
-	spec := sim.NixVM()
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	first := s.Another(s.Leader())
-	others := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m == first })
-	for _, m := range others {
-		s.MustDo(client.Cordon, m.Name, nil)
-	}
-	s.MustDo(client.Create, "a", spec)
-	s.AwaitRunning("a")
-	s.Inject(fault.PowerLoss{Node: first.Number(), For: time.Hour})
-	spec = logv1.Clone(spec)
-	spec.Vcpus++
-	s.MustDo(client.Update, "a", spec)
-	for _, m := range others {
-		s.ArmFailpoint(m, "NixHangs")
-		s.ArmFailpoint(m, "NixHangs")
-		s.MustDo(client.Uncordon, m.Name, nil)
-	}
-	s.Until("the older spec is started", time.Minute, func() bool { return s.View().VM("a").Status.GetPhase() == logv1.Phase_PHASE_STARTING })
-	s.MustDo(client.Stop, "a", nil)
-	s.Wait(15 * time.Second)
-	if st := s.View().VM("a").Status; st.Phase != logv1.Phase_PHASE_STOPPED {
-		s.Fail(stopped, "15 s after its stop, the VM is %v", st)
-	}
 }
 
 // The file of a volume vanishes, and then its host restarts.

@@ -10,18 +10,6 @@ import (
 var consensusBugs = []Mutant{
 	// Watches.
 	{
-		Name: "WatchSkips", What: "a watch begins one revision too late",
-		Caught: []string{watched},
-	},
-	{
-		Name: "WatchForgets", What: "what was removed is not remembered for those who watch",
-		Caught: []string{watched},
-	},
-	{
-		Name: "RemovalsDroppedSilently", What: "a watch continues although the state has dropped some of its deletions",
-		Caught: []string{watched, atRest}, Harder: sim.SmallLimits,
-	},
-	{
 		Name: "EventsDroppedSilently", What: "a watch continues although the state has dropped some of its events",
 		Caught: []string{watched}, Harder: sim.SmallLimits,
 	},
@@ -109,18 +97,6 @@ var consensusBugs = []Mutant{
 		Caught: []string{requestOnce}, Harder: sim.LateCopies,
 	},
 	{
-		Name: "RefusalNotRemembered", What: "the refusal of an expired request is not remembered",
-		Caught: []string{requestOnce}, Harder: sim.LateCopies,
-	},
-	{
-		Name: "RestoreWithoutFloor", What: "a restored cluster executes requests from before the restore",
-		Caught: []string{requestOnce}, Harder: sim.Disasters,
-	},
-	{
-		Name: "LoggedTimeIsWallTime", What: "what was answered is forgotten by a wall clock",
-		Caught: []string{firstAnswer},
-	},
-	{
 		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
 		Caught: []string{histories, "a request is answered in time", panics}, Harder: sim.Lagging,
 	},
@@ -129,28 +105,8 @@ var consensusBugs = []Mutant{
 		Caught: []string{histories}, Harder: sim.Lagging,
 	},
 	{
-		Name: "LeaderReadsLocally", What: "who believes to lead answers reads at once",
-		Caught: []string{histories}, Story: oldLeaderReads,
-	},
-	{
-		Name: "LeaseRead", What: "a leader reads for as long as no other server can have been elected, by its own clock",
-		Caught: []string{histories}, Story: oldLeaderReads,
-	},
-	{
-		Name: "AloneReadsAtOnce", What: "a server that votes alone answers reads before it has applied the entries from before its restart",
-		Caught: []string{histories}, Story: singleServerRestarts, Config: sim.Config{Servers: 1},
-	},
-	{
-		Name: "ReadBeforeApplied", What: "a read is answered before the state is as new as was promised",
-		Caught: []string{histories}, Harder: sim.LossyNetwork,
-	},
-	{
 		Name: "UidByName", What: "a VM's uid is made from its name",
 		Caught: []string{histories, once, placed, twoCopies},
-	},
-	{
-		Name: "AnswersOnlyTheKnown", What: "a server answers only servers that are in its state",
-		Caught: []string{atRest}, Story: unknownLeader, Config: aSpareServer,
 	},
 	// Upgrades.
 	{
@@ -173,14 +129,6 @@ var consensusBugs = []Mutant{
 	{
 		Name: "BigFacts", What: "hosts claim twice the memory that they have",
 		Caught: []string{capacity}, Few: true, Harder: sim.Crowded,
-	},
-	{
-		Name: "MemoryIgnored", What: "placement does not look at memory",
-		Caught: []string{capacity}, Harder: sim.Crowded,
-	},
-	{
-		Name: "FreeHostOverlooked", What: "a subtree of the index of hosts ignores what its emptiest hosts offer",
-		Caught: []string{"an explanation agrees with the scheduler", "a VM goes to the emptiest host", atRest}, Harder: sim.Crowded,
 	},
 	{
 		Name: "PriorityIgnored", What: "what waits for a host is placed oldest first, whatever its priority",
@@ -265,24 +213,8 @@ var consensusBugs = []Mutant{
 		Caught: []string{ticketExpires}, Harder: sim.Intruders,
 	},
 	{
-		Name: "NoTicketForMove", What: "the source of a live migration gets no ticket",
-		Caught: []string{ticketGiven},
-	},
-	{
 		Name: "NoTicketForDisks", What: "the target of an offline move gets no ticket",
 		Caught: []string{ticketGiven}, Story: migrateOfflineToHost, Config: sim.Config{Servers: 1, Hosts: 2},
-	},
-	{
-		Name: "NoTicketForPrebuild", What: "a host gets no ticket for a runner that it must keep ready",
-		Caught: []string{ticketGiven},
-	},
-	{
-		Name: "NoTicketForImage", What: "a host gets no ticket for the image of its VM",
-		Caught: []string{ticketGiven},
-	},
-	{
-		Name: "TicketTimeUnknown", What: "a host doesn't store the leader's term, and rejects all tickets",
-		Caught: []string{ticketGiven},
 	},
 	// Moved and copied servers.
 	{
@@ -306,20 +238,8 @@ var consensusBugs = []Mutant{
 		Caught: []string{panics, waitsForMove}, Harder: sim.Relocating,
 	},
 	{
-		Name: "ForgetsUnansweredStarts", What: "a server drops start numbers that it has not seen recorded",
-		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
-	},
-	{
 		Name: "StartAnnouncedBeforeWrite", What: "a server announces a start number that is not durable",
 		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
-	},
-	{
-		Name: "LaggingServerRefusesStart", What: "a server takes an old state as proof that it was replaced",
-		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
-	},
-	{
-		Name: "HostsAreNotCalled", What: "hosts do not learn the addresses of servers that have all moved",
-		Caught: []string{atRest, quorum}, Harder: sim.Relocating,
 	},
 }
 

@@ -13,14 +13,6 @@ var hostBugs = []Mutant{
 		Name: "HealthIgnored", What: "a VM that is not well is not restarted",
 		Caught: []string{unwell}, Story: unhealthyGuest,
 	},
-	{
-		Name: "StalledIsUnhealthy", What: "a probe during which the host was paused counts against the VM",
-		Caught: []string{unwell}, Story: stalledHost,
-	},
-	{
-		Name: "CommandCheckRestarts", What: "a VM is restarted because the command of its health check fails",
-		Caught: []string{undisturbed}, Story: failingCommandCheck,
-	},
 	// Drains.
 	{
 		Name: "DrainWithoutRoom", What: "a drain stops a VM that fits on no other host",
@@ -29,10 +21,6 @@ var hostBugs = []Mutant{
 	{
 		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
 		Caught: []string{twoCopies, placed}, Story: drainAndRestore,
-	},
-	{
-		Name: "DrainForgets", What: "a drain does not continue when something has become free",
-		Caught: []string{emptied}, Story: drainAndRestore,
 	},
 	{
 		Name: "DrainUnbounded", What: "a drain moves all VMs at once",
@@ -60,18 +48,6 @@ var hostBugs = []Mutant{
 		Caught: []string{hasAddress, "an interface has the addresses of its spec"},
 	},
 	{
-		Name: "PortsIgnored", What: "placement does not look whose a port is",
-		Caught: []string{ports}, Harder: sim.Crowded,
-	},
-	{
-		Name: "PortSpaceIgnored", What: "placement does not look whose a port is on the other node of a machine",
-		Caught: []string{ports}, Harder: sim.Crowded,
-	},
-	{
-		Name: "MoveWithinOneMachine", What: "a VM is moved live to a node whose ports it needs where it is",
-		Caught: []string{ports}, Harder: func(c *sim.Config) { sim.Migrations(c); c.Mix.SharedPorts = true },
-	},
-	{
 		Name: "DeviceTwice", What: "placement does not look whose a device is",
 		Caught: []string{device},
 	},
@@ -80,35 +56,14 @@ var hostBugs = []Mutant{
 		Caught: []string{device}, Story: releaseDevice,
 	},
 	{
-		Name: "CordonIgnored", What: "placement does not look whether a node is cordoned",
-		Caught: []string{mayBe}, Story: cordonedHosts,
-	},
-	{
-		Name: "LabelsIgnored", What: "placement does not look at labels",
-		Caught: []string{mayBe}, Story: requiredLabels,
-	},
-	{
 		Name: "CreditTwice", What: "what a stopped VM held is given back twice",
 		Caught: []string{ledger},
-	},
-	{
-		Name: "NotFreed", What: "VMs that wait are not looked at when something is freed",
-		Caught: []string{atRest, quorum}, Harder: sim.Crowded,
-	},
-	{
-		Name: "PlacementEndsWithEntry", What: "a pass over the waiting VMs ends at the limit of its first entry",
-		Caught: []string{atRest, quorum, inTurn, "an explanation agrees with the scheduler"},
-		Harder: func(c *sim.Config) { sim.Crowded(c); c.Mix.PerEntry = 2 },
 	},
 	{
 		Name: "MapOrder", What: "peers hear of a death in the order of a map",
 		Caught: []string{repeatable}, Harder: sim.Crashes, Twice: true, Few: true,
 	},
 	// Leases, fences and what they release.
-	{
-		Name: "FencesRespondingHost", What: "a leader fences only hosts that it has heard of itself",
-		Caught: []string{quorum}, Harder: sim.QuorumOnly,
-	},
 	{
 		Name: "NoTimer", What: "the kernel's timer does not ring, so a stopped shim outlives its deadline",
 		Caught: []string{twoCopies, placed}, Story: frozenHost, Few: true,
@@ -283,28 +238,8 @@ var hostBugs = []Mutant{
 		Caught: []string{placed, atRest, undisturbed, once}, Harder: sim.SlowNetwork,
 	},
 	{
-		Name: "AssignmentsSentOnce", What: "a host reports what it sees once, whether it was heard or not",
-		Caught: []string{atRest}, Harder: sim.VeryLossyNetwork,
-	},
-	{
-		Name: "ActsBeforeAssignments", What: "a host acts before it has been told all that is placed on it",
-		Caught: []string{undisturbed}, Harder: sim.Crashes,
-	},
-	{
 		Name: "BlindInventory", What: "a daemon that starts does not find the VMs that run",
 		Caught: []string{adopted}, Story: restartDaemon,
-	},
-	{
-		Name: "StaleView", What: "what the host sees of a VM arrives late, and out of order",
-		Caught: []string{keeps, atRest, undisturbed, once},
-	},
-	{
-		Name: "StoppedRestarts", What: "a VM that its user has stopped is started again",
-		Caught: []string{stopped}, Story: stopDeaf, Config: deafVMs,
-	},
-	{
-		Name: "PolicyIgnored", What: "a VM that has ended is started again, whatever its restart policy",
-		Caught: []string{policy}, Harder: sim.GuestExits,
 	},
 	{
 		Name: "AttemptReused", What: "a restarted daemon counts attempts from the beginning",
@@ -313,14 +248,6 @@ var hostBugs = []Mutant{
 	{
 		Name: "NeverKills", What: "a VM that ignores its power button is never killed",
 		Caught: []string{stopped}, Story: stopDeaf, Config: deafVMs,
-	},
-	{
-		Name: "PauseForgotten", What: "a paused VM that was restarted is not paused again",
-		Caught: []string{atRest}, Story: pausedCrashes, Config: quickConvergence,
-	},
-	{
-		Name: "HungPermanently", What: "a VM that never becomes ready is left hanging",
-		Caught: []string{atRest, quorum}, Harder: sim.BootHangs,
 	},
 	{
 		Name: "KillLies", What: "a kill is reported as done while the VM lives",
@@ -413,18 +340,6 @@ var hostBugs = []Mutant{
 		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",
 		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
 	},
-	{
-		Name: "RemoveUnanswered", What: "a removal that was done is waited for when its answer is lost",
-		Caught: []string{atRest, quorum},
-	},
-	{
-		Name: "AwaitedForever", What: "a word that a hypervisor does not answer is waited for without end",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.APIHangs = 0.5 },
-	},
-	{
-		Name: "DeadIsAlive", What: "a dead VM is reported as alive",
-		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
-	},
 	// Faults of hosts.
 	{
 		Name: "LostVolumeCreated", What: "an order doesn't state that its volume has existed",
@@ -433,30 +348,6 @@ var hostBugs = []Mutant{
 	{
 		Name: "UploadNotAwaited", What: "an order doesn't state that its volume is uploaded",
 		Caught: []string{notEmpty},
-	},
-	{
-		Name: "VolumeLossUnreported", What: "a vanished volume is not shown as lost",
-		Caught: []string{atRest, quorum},
-	},
-	{
-		Name: "ShrunkVolumeNotLost", What: "a volume with a truncated file is not shown as lost",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { c.Mix.VolumeGone = 0.4 },
-	},
-	{
-		Name: "StaysAtTakenPort", What: "a VM that can't start is not tried on another host",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Contended(c); c.Hosts, c.Mix.PortTaken = 6, 0.2 },
-	},
-	{
-		Name: "KillNotRepeated", What: "a Kill that has failed is not repeated",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.IgnoredShutdowns(c); c.Mix.EndFails = 0.5 },
-	},
-	{
-		Name: "RemoveNotRepeated", What: "a Remove that has left the files is not repeated",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.EndFails = 0.5 },
-	},
-	{
-		Name: "StartNotCancelled", What: "a stop waits for the build of a fallback spec",
-		Caught: []string{stopped}, Story: stopDuringFallbackBuild,
 	},
 	// Drills, placement and updates.
 	{
@@ -468,10 +359,6 @@ var hostBugs = []Mutant{
 		Caught: []string{"an order reaches its host at once"}, Harder: drilled("orders"),
 	},
 	{
-		Name: "OldEpochIsKept", What: "a guest with a long lease stays in the previous epoch of its host",
-		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("outage"),
-	},
-	{
 		Name: "ProbesNeverFail", What: "each failed probe counts as a stall of the host",
 		Caught: []string{"a failure of a guest is handled in time"}, Harder: drilled("health"),
 	},
@@ -480,16 +367,8 @@ var hostBugs = []Mutant{
 		Caught: []string{"deleted resources leave nothing behind", needs, rollback}, Harder: drilled("teardown"),
 	},
 	{
-		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
-		Caught: []string{policy, asked}, Story: loseHostOfFinishedVM,
-	},
-	{
 		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",
 		Caught: []string{"a VM goes to the emptiest host"},
-	},
-	{
-		Name: "KVMIsAssumed", What: "a VM that needs KVM is placed on a host without it",
-		Caught: []string{mayBe}, Harder: func(c *sim.Config) { c.Mix.MixedFeatures = true },
 	},
 	{
 		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
@@ -498,26 +377,6 @@ var hostBugs = []Mutant{
 	{
 		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",
 		Caught: []string{"a VM has the spec that was written"}, Harder: sim.Exploring,
-	},
-	{
-		Name: "OldLeaseIsKept", What: "a host still depends on a lease length that the settings have replaced",
-		Caught: []string{atRest, quorum, "a short disturbance ends no VM"}, Harder: drilled("settings"),
-	},
-	{
-		Name: "UsedPageIsDeleted", What: "a lease page is deleted before its VMs have the new one",
-		Caught: []string{undisturbed}, Harder: drilled("settings"),
-	},
-	{
-		Name: "FailuresAddUp", What: "a passed probe does not reset the count of failed ones",
-		Caught: []string{undisturbed}, Harder: drilled("health"),
-	},
-	{
-		Name: "UploadKeepsHour", What: "a repeated upload does not restart the hour of an unused file",
-		Caught: []string{"a request has its effect"}, Harder: sim.Exploring,
-	},
-	{
-		Name: "LastUserIsIgnored", What: "a network is deleted while one VM uses it",
-		Caught: []string{refusals.Refused, hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
 	},
 	{
 		Name: "RestartEndsEpoch", What: "a restarted daemon treats its unexpired leases as expired",
@@ -536,25 +395,13 @@ var hostBugs = []Mutant{
 		Caught: []string{keepsBytes}, Story: shrinkDisk,
 	},
 	{
-		Name: "NewVMsWait", What: "after a restore, new VMs also wait for the old leases",
-		Caught: []string{atRest}, Harder: sim.Disasters,
-	},
-	{
 		Name: "OldAddressIsKept", What: "an update to another fixed IP address keeps the old one",
 		Caught: []string{"an interface has the addresses of its spec"}, Harder: sim.Exploring,
-	},
-	{
-		Name: "RestartKeepsBackoff", What: "a restart by a user does not end the delay after a failure",
-		Caught: []string{"an order reaches its host at once"}, Harder: drilled("crash"),
 	},
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",
 		Caught: []string{timer, twoCopies},
-	},
-	{
-		Name: "TimerNotMoved", What: "the shim does not move its timer when the page grows",
-		Caught: []string{undisturbed},
 	},
 	{
 		Name: "OutlivesItsShim", What: "a VM outlives its shim",

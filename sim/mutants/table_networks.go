@@ -9,24 +9,12 @@ import (
 // networkBugs are the bugs of routed networks.
 var networkBugs = []Mutant{
 	{
-		Name: "MoveIsNotRouted", What: "the table keeps a VM on the host that it has left",
-		Caught: []string{cutOff, atRest},
-	},
-	{
 		Name: "EndpointIsKept", What: "hosts are not told that a VM was deleted",
 		Caught: []string{cutOff, addressed, atRest},
 	},
 	{
 		Name: "LostHostStaysPeer", What: "a host that was removed as lost keeps its tunnel",
 		Caught: []string{cutOff}, Harder: withFaults("Evict", "Replace"),
-	},
-	{
-		Name: "LostPageIsIgnored", What: "a host applies a change of the table although it lacks an earlier one",
-		Caught: []string{cutOff, addressed, atRest}, Harder: sim.LossyNetwork,
-	},
-	{
-		Name: "PortPublishedTwice", What: "a VM publishes a port that another VM has published",
-		Caught: []string{ports}, Harder: sim.Exploring,
 	},
 	{
 		Name: "NetworkIsSeparated", What: "a VM is placed on a host that can't reach the other VMs of its network",

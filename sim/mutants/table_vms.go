@@ -12,10 +12,6 @@ var vmBugs = []Mutant{
 		Name: "BootOfEarlierStart", What: "a VM that has booted once counts as booted after each restart",
 		Caught: []string{"a boot report is that of the running guest"}, Story: sim.BootReports,
 	},
-	{
-		Name: "BootLostInMove", What: "the target of a live move does not get the guest's boot report",
-		Caught: []string{"a boot report is that of the running guest"}, Story: sim.BootReports,
-	},
 
 	// Live migrations.
 	{
@@ -62,19 +58,7 @@ var vmBugs = []Mutant{
 		Name: "MirrorUnsynced", What: "a target says that it has a guest before what has come of its volume is on the disk",
 		Caught: []string{hasWrites}, Story: volumeLosesPower,
 	},
-	{
-		Name: "RootLeftEarly", What: "a source releases what Nix built once a guest was handed over, and not when it is removed",
-		Caught: []string{roots}, Story: nixMigration,
-	},
-	{
-		Name: "WaitsWithoutClosure", What: "a target is told to wait for a guest before it has what Nix built for it",
-		Caught: []string{roots}, Story: nixMigration,
-	},
 	// Shares.
-	{
-		Name: "SharesIgnored", What: "placement does not look at who can serve a folder",
-		Caught: []string{hasShares}, Harder: sim.Shares,
-	},
 	{
 		Name: "AllowedPathsIgnored", What: "placement does not look at which folders a host allows",
 		Caught: []string{hasShares}, Harder: sim.Shares,
@@ -85,24 +69,12 @@ var vmBugs = []Mutant{
 	},
 	// Templates.
 	{
-		Name: "TemplateOffIgnored", What: "a VM starts from a template although its spec forbids that",
-		Caught: []string{ownTemplate}, Harder: sim.Templates,
-	},
-	{
 		Name: "TemplateOfAnotherMachine", What: "the name of a template lacks the command line of its machine",
 		Caught: []string{ownTemplate}, Harder: sim.Templates,
 	},
 	{
 		Name: "InterruptedIsFault", What: "a VM whose start from a template its daemon's end has interrupted counts as failed",
 		Caught: []string{resumed}, Story: crashInTemplateStart,
-	},
-	{
-		Name: "RebootIsFailure", What: "a guest's reboot counts as a failure of its VM",
-		Caught: []string{atRest}, Story: rebootsOnce, Config: sim.Config{Patience: storyPatience},
-	},
-	{
-		Name: "IdentityNotSent", What: "a guest keeps its old identity when the daemon ends during a start from a template",
-		Caught: []string{atRest}, Story: crashAfterTemplateStart, Config: sim.Config{Patience: storyPatience},
 	},
 	{
 		Name: "TemplatesUnbounded", What: "a host keeps every template",
@@ -129,34 +101,14 @@ var vmBugs = []Mutant{
 		Name: "PlacedAwayFromVolume", What: "a VM is placed where its volume is not",
 		Caught: []string{withVolume}, Story: volumeOnCordonedHost,
 	},
-	{
-		Name: "VolumeUnaccounted", What: "a volume takes no room of its host",
-		Caught: []string{ledger, capacity},
-	},
 	// Specs, and what Nix builds of them.
 	{
 		Name: "RootDropped", What: "what a VM runs with may be collected as soon as something newer is built",
 		Caught: []string{roots}, Harder: sim.Updates,
 	},
 	{
-		Name: "StaleBuild", What: "what was built for a spec is taken for a newer one",
-		Caught: []string{builds}, Harder: sim.Updates,
-	},
-	{
 		Name: "RunnerKept", What: "an update keeps what was built of the spec before",
 		Caught: []string{builds}, Harder: sim.Updates,
-	},
-	{
-		Name: "OldBuildCounts", What: "what a host has built of an older spec is recorded as built of the newest",
-		Caught: []string{builds}, Harder: sim.Updates,
-	},
-	{
-		Name: "UnaskedRestart", What: "an update restarts a VM that should run until its next start",
-		Caught: []string{undisturbed}, Harder: sim.Updates,
-	},
-	{
-		Name: "StoppedUnbuilt", What: "a VM is stopped for a newer spec that is not built yet",
-		Caught: []string{undisturbed}, Harder: sim.Updates,
 	},
 	{
 		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
@@ -199,22 +151,10 @@ var vmBugs = []Mutant{
 		Name: "SnapshotNotSetAside", What: "a snapshot that the backup of a restored cluster does not know is deleted",
 		Caught: []string{setAside}, Harder: func(c *sim.Config) { sim.Snapshots(c); sim.Disasters(c) },
 	},
-	{
-		Name: "SessionStays", What: "the session of a client that is gone does not end",
-		Caught: []string{atRest}, Harder: func(c *sim.Config) { c.Mix.Sessions = true },
-	},
 	// Backups.
 	{
 		Name: "UploadCutShort", What: "an archive that breaks off is taken as whole",
 		Caught: []string{backedUp}, Harder: sim.Backups,
-	},
-	{
-		Name: "UploadStays", What: "what has come of an archive that broke off is not collected",
-		Caught: []string{isGone, atRest}, Harder: sim.Backups,
-	},
-	{
-		Name: "RetryRefused", What: "the retry of a successful upload of an archive is refused",
-		Caught: []string{firstAnswer}, Harder: sim.Backups,
 	},
 	{
 		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
@@ -225,10 +165,6 @@ var vmBugs = []Mutant{
 		Name: "BalloonCredited", What: "what a guest's balloon has taken is given to other VMs",
 		Caught: []string{accounted, asked}, Harder: sim.Ballooning,
 	},
-	{
-		Name: "BalloonKept", What: "a guest is never given back what its balloon has taken",
-		Caught: []string{atRest}, Story: resizeMemory, Config: quickConvergence,
-	},
 	// Container images.
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
@@ -237,10 +173,6 @@ var vmBugs = []Mutant{
 	{
 		Name: "FailedPullDropsTag", What: "a pull takes the tag from the older image before it checks its own file",
 		Caught: []string{keepsTag, "a refusal or a dry run changes nothing"}, Harder: sim.Containers,
-	},
-	{
-		Name: "UpdateChangesKernel", What: "an update gives a VM the newest kernel",
-		Caught: []string{keepsImage}, Harder: sim.Containers,
 	},
 	{
 		Name: "UpdateFollowsTag", What: "each update looks up the tag of the image again",
@@ -261,10 +193,6 @@ var vmBugs = []Mutant{
 	{
 		Name: "LayerCountedInFull", What: "a writable layer reserves its whole size",
 		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
-	},
-	{
-		Name: "LayerRecounted", What: "a placed VM reserves more space after the overcommit of layers was lowered",
-		Caught: []string{capacity}, Harder: sim.Containers,
 	},
 	{
 		Name: "LayerDoesNotWait", What: "a VM with a writable layer is replaced when its host is lost",

@@ -202,7 +202,7 @@ func (u *upload) finishTransfer() {
 	case why == errTransferBroke && here && mutant.On("UploadCutShort"):
 		u.saved.Complete, u.saved.Memory = true, from.Memory
 	case why != "":
-		if here && m.Snapshots[u.record.Uid] == u.saved && !mutant.On("UploadStays") {
+		if here && m.Snapshots[u.record.Uid] == u.saved {
 			delete(m.Snapshots, u.record.Uid)
 		}
 		u.abortUpload(why)

@@ -405,7 +405,7 @@ func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 func (d *Daemon) apiHangs(a vmm.Action) bool {
 	w := d.Machine.w
 	after, hangs := w.DrawFailpoint("ApiHangs", d.Machine.Place(), w.Rates.APIHangs, time.Second, 20*time.Second)
-	if hangs && !mutant.On("AwaitedForever") {
+	if hangs {
 		w.push(queued{at: w.Now + int64(after), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: d.actions[a.Instance.UID]})
 	}
 	return hangs

@@ -308,9 +308,6 @@ func (g *Guest) handOver(s *Transfer) {
 		Emit(g.Machine.w, VolumeWritten{v.UID, g.CurrentData()})
 	}
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, s.id))
-	if mutant.On("RootLeftEarly") {
-		g.Machine.Nix.SetRoots(g.Dir.UID)
-	}
 	Emit(g.Machine.w, RootsChanged{g.Machine})
 }
 

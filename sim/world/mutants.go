@@ -46,8 +46,7 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 	case mutant.On("NoDedupe") && in.Command != nil && in.Command.GetAddNode() == nil:
 		id := in.Command.RequestId
 		in.Command.RequestId = id[:len(id)-12] + fmt.Sprintf("%012x", d.Machine.w.attempts)
-	case mutant.On("StaleRead") && in.Command == nil,
-		mutant.On("LeaderReadsLocally") && in.Command == nil && d.Node.Status().Leading:
+	case mutant.On("StaleRead") && in.Command == nil:
 		in.Stale = true
 	}
 }

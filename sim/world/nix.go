@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/vmm"
 )
@@ -182,10 +181,6 @@ func (d *Daemon) cancelStart(o *actionQueue) {
 
 // rootBootRunner adds a root for the runner that an instance starts with.
 func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) {
-	if mutant.On("WaitsWithoutClosure") && a.GetMigration() != nil {
-		dir.Nix = dir.Nix.WithBooted(a.Runner.GetStorePath(), a.GetSpecGeneration())
-		return
-	}
 	r := d.obtainRunner(a)
 	dir.Nix = dir.Nix.WithBooted(r.StorePath, a.GetSpecGeneration())
 	d.Machine.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)

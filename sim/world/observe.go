@@ -41,11 +41,6 @@ func (m *Machine) NotifyChange(dir *Dir) {
 
 // observeVM reports the current state of a VM to the node.
 func (d *Daemon) observeVM(dir *Dir) {
-	if mutant.On("StaleView") { // delay the report, so that newer ones can overtake it
-		in := core.Observed{Reports: []vmm.Report{d.Machine.buildReport(dir)}}
-		d.Machine.w.push(queued{at: d.Machine.w.Now + chance.Uniform(d.Machine.Rand, 0, 5*time.Second), kind: evObserved, m: d.Machine, owner: d.PID, ref: in})
-		return
-	}
 	if o := d.actions[dir.UID]; d.betweenBoots(dir) && o != nil && !o.killing {
 		return
 	}
@@ -108,7 +103,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		return r
 	}
 	dir.describeDisks(&r)
-	if dir.HasProcess() || mutant.On("DeadIsAlive") {
+	if dir.HasProcess() {
 		r.Liveness = vmm.Alive
 		g := dir.Guest
 		r.Ready = g != nil && g.Ready && !g.Dying && g.Incoming == 0 && dir.HandedOver == 0

@@ -189,9 +189,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 		case a.Keep.Wants(s.UID) || mutant.On("SnapshotStays"):
 			continue
 		case !s.Complete: // an upload in progress
-			if !mutant.On("UploadStays") {
-				delete(m.Snapshots, s.UID)
-			}
+			delete(m.Snapshots, s.UID)
 			continue
 		}
 		Emit(w, SnapshotDeleting{m, s})
@@ -217,7 +215,7 @@ func (m *Machine) ListsLeftover(uid string) bool {
 // removeIncompleteSnapshots cleans up after an earlier daemon.
 func (m *Machine) removeIncompleteSnapshots() {
 	for _, s := range SortedValues(m.Snapshots) {
-		if !s.Complete && !mutant.On("UploadStays") {
+		if !s.Complete {
 			delete(m.Snapshots, s.UID)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
-	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/template"
 )
@@ -182,7 +181,7 @@ func (d *Daemon) adoptTemplateStart(dir *Dir) {
 	case g.awaitsTemplate:
 		dir.Reason = ReasonInterrupted
 		dir.KillProcesses()
-	case g.NeedsIdentity && !mutant.On("IdentityNotSent"):
+	case g.NeedsIdentity:
 		d.sendIdentity(g)
 	}
 }

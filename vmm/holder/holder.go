@@ -138,7 +138,7 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []Action {
 	if c == nil {
 		return nil
 	}
-	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) && !mutant.On("LeasedHolderYields") || mutant.On("HolderNeverYields") {
+	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) || mutant.On("HolderNeverYields") {
 		return nil
 	}
 	return c.release()
@@ -194,7 +194,7 @@ func (c *claim) take() []Action {
 
 func (c *claim) keep(hasLease bool) []Action {
 	actions := []Action{{Renew, c.address}}
-	if c.age++; (c.age <= burst || hasLease && c.age%refreshTicks == 0) && !mutant.On("AddressIsAnnouncedOnce") {
+	if c.age++; c.age <= burst || hasLease && c.age%refreshTicks == 0 {
 		actions = append(actions, Action{Announce, c.address})
 	}
 	return actions

@@ -25,7 +25,7 @@ func NeedsSession(o *logv1.ReplicationOrder) bool {
 		mustJoin := !p.InSync && !p.Retiring
 		mustLeave := p.InSync && p.Retiring
 		mustBeVerified := p.InSync && p.Verification != nil
-		return mustJoin || mustLeave || mustBeVerified || (p.Failing && !mutant.On("FailedMirrorIsNotRetried"))
+		return mustJoin || mustLeave || mustBeVerified || p.Failing
 	})
 }
 

@@ -178,7 +178,7 @@ func (w *Writer) checkDeadlines(l *link) {
 	}
 
 	// The age of the oldest message counts, and not that of the last answer: a mirror could answer drop by drop.
-	if w.isLagging(l) && !(mutant.On("AnyAnswerCounts") && w.now-l.silentSince <= Timeout) {
+	if w.isLagging(l) {
 		l.dropAsUnreliable()
 		w.hangUp(l)
 	}
@@ -186,7 +186,7 @@ func (w *Writer) checkDeadlines(l *link) {
 		l.dropAsUnreliable()
 	}
 	// A mirror could also keep a flush waiting with new streams, each of which it answers in time.
-	if w.delaysGuest(l) && !mutant.On("AnyAnswerCounts") {
+	if w.delaysGuest(l) {
 		l.dropAsUnreliable()
 	}
 

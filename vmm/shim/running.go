@@ -85,7 +85,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 		return []Output{{Kind: Arm, Deadline: c.Deadline}}
 	case in.Path != m.Path || m.Path == "":
 		return nil
-	case c != nil || m.badPage(in) != "" || in.Page.Host != m.Host || in.Page.Deadline <= m.Deadline || mutant.On("TimerNotMoved"):
+	case c != nil || m.badPage(in) != "" || in.Page.Host != m.Host || in.Page.Deadline <= m.Deadline:
 		// The page is unchanged or not valid, so the timer stays at D.
 		return m.scheduleRead(now)
 	}

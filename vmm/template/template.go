@@ -21,7 +21,7 @@ func Suits(a vmm.Action) bool {
 	switch {
 	case a.Verb != vmm.Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU:
 		return false
-	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF && !mutant.On("TemplateOffIgnored"):
+	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF:
 		return false
 	}
 	return s.GetImage().GetProgram() != nil && s.GetImage().GetCmdline() == "" &&

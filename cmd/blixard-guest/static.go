@@ -22,3 +22,4 @@ int getgrnam_r(const char *n, struct group *g, char *b, size_t l, struct group *
 int getgrgid_r(gid_t i, struct group *g, char *b, size_t l, struct group **r) { return ENOSYS; }
 int getgrouplist(const char *u, gid_t g, gid_t *l, int *n) { return *n = 0; }
 */
+import "C"

@@ -6,7 +6,6 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 )
@@ -175,23 +174,23 @@ func (l *leader) tick() {
 		}
 		return true
 	})
-	servers := cluster.Voting(l.state)
+	servers := l.state.Voting()
 	l.recordAbsences(servers)
 	l.reconcileConfig(servers)
 	l.maybeSettle()
 	l.recordLevel(l.id.ID, l.cfg.Level)
 	if l.now.Boot-l.repairsCheckedAt >= second {
 		l.repairsCheckedAt = l.now.Boot
-		if op := cluster.DueRepairs(l.state, l.loggedTime()); op != nil {
+		if op := l.state.DueRepairs(l.loggedTime()); op != nil {
 			l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
 		}
 	}
 	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 	last, _ := l.log.LastIndex()
 	isDue, isIdle := l.now.Boot-l.choreProposedAt >= second, last == l.state.Revision() && !l.writer.busy
-	if cluster.NeedsPlaceOp(l.state) && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
+	if l.state.NeedsPlaceOp() && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
 		l.choreProposedAt = l.now.Boot
-		if cluster.NeedsPlaceOp(l.state) {
+		if l.state.NeedsPlaceOp() {
 			l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 		} else {
 			l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})

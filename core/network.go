@@ -3,7 +3,6 @@ package core
 import (
 	"cmp"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/nettable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -44,7 +43,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 		return nil
 	}
 	n := l.state.Node(m.NodeId)
-	if report := nettable.CleanReport(n, m.Network, cluster.Site(l.state)); !logv1.Equal(report, n.Host.Network) {
+	if report := nettable.CleanReport(n, m.Network, l.state.Site()); !logv1.Equal(report, n.Host.Network) {
 		return report
 	}
 	return nil
@@ -52,7 +51,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 
 // nextNetworkPage returns the page for a host that has a cursor, or nil, and notes where pushes continue.
 func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.NetworkPage {
-	page := cluster.NetworkTable(l.state).Page(has, cmp.Or(l.cfg.PageRows, nettable.PageRows))
+	page := l.state.NetworkTable().Page(has, cmp.Or(l.cfg.PageRows, nettable.PageRows))
 	v.continueAt(cmp.Or(page.GetTo(), has))
 	return page
 }
@@ -94,7 +93,7 @@ func (l *leader) pushNetworkTable() {
 	}
 	l.nextTablePushAt = max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
 	pages := map[uint64]*logv1.NetworkPage{} // by cursor: most hosts have that of the previous push
-	for n := range cluster.NodesAfter(l.state, l.pushedHost) {
+	for n := range l.state.NodesAfter(l.pushedHost) {
 		if l.now.Boot < l.nextTablePushAt {
 			return
 		}

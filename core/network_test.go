@@ -3,7 +3,6 @@ package core
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -23,7 +22,7 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 	for _, name := range []string{"b", "c"} {
 		has := &logv1.NetworkCursor{Rows: r.lastIndex(), Removals: r.lastIndex()}
 		got := pushedPages(name)
-		r.expect(got, cluster.NetworkTable(r.node.State()).Page(has, 1))
+		r.expect(got, r.node.State().NetworkTable().Page(has, 1))
 		r.expect(got[0].Table.Networks[0].Name, name)
 	}
 	r.node.State().Node(hostID).Host.EpochState = fenced

@@ -96,7 +96,7 @@ func (c *largeCluster) apply(cmd *logv1.Command) *logv1.Response {
 
 // finishPlacing applies the entries that a leader proposes while VMs wait.
 func (c *largeCluster) finishPlacing() {
-	for cluster.NeedsPlaceOp(c.state) {
+	for c.state.NeedsPlaceOp() {
 		c.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	}
 }

@@ -55,7 +55,7 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 	for _, to := range []votes.Place{votes.Learner, votes.Voter} {
-		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !cluster.Voting(s.state).Allows(c.GetNodeId(), to, times.LoggedTime) && !mutant.On("StalePromotionApplied") {
+		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(c.GetNodeId(), to, times.LoggedTime) && !mutant.On("StalePromotionApplied") {
 			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 			return
 		}

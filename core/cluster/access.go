@@ -31,7 +31,7 @@ func NodePrincipal(n *logv1.Node) Principal {
 }
 
 // RightsRevision returns a revision since which no user, token or role of a node has changed. Tokens may have expired.
-func RightsRevision(s *State) uint64 { return s.rightsRevision }
+func (s *State) RightsRevision() uint64 { return s.rightsRevision }
 
 // ownerOf returns the node or the user that has a key.
 func ownerOf[M any](s *State, key string) *M {

@@ -13,7 +13,7 @@ import (
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
 // operation that lets a VM run again must call it. The caller stores the modified vm, and adds its placement to the host.
-func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
+func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if !vm.Deallocated {
 		return nil
@@ -23,7 +23,7 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 		return resp
 	}
 	for _, h := range vm.Volumes {
-		if by := blockingUser(s, h.Uid, vm, h.ReadOnly); by != "" && !mutant.On("StartSkipsVolumes") {
+		if by := s.blockingUser(h.Uid, vm, h.ReadOnly); by != "" && !mutant.On("StartSkipsVolumes") {
 			return refuse(code, text.VolumeWritten, by, h.Volume)
 		}
 	}
@@ -43,7 +43,7 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 }
 
 // reaccount returns a copy of a VM's host, with the placement of vm in place of the stored one. The caller stores both.
-func reaccount(s *State, vm *logv1.VM) *logv1.Node {
+func (s *State) reaccount(vm *logv1.VM) *logv1.Node {
 	node := copyNode(s.Node(vm.Placement.NodeId))
 	reserve.Remove(node, s.VM(vm.Name).Placement)
 	reserve.Add(node, vm.Placement)
@@ -51,8 +51,8 @@ func reaccount(s *State, vm *logv1.VM) *logv1.Node {
 }
 
 // blockingUser describes a VM that keeps vm from having a volume, or returns "".
-func blockingUser(s *State, volumeUID string, vm *logv1.VM, readOnly bool) string {
-	return describeUser(s, volumeUID, func(o *logv1.VM, reads bool) bool {
+func (s *State) blockingUser(volumeUID string, vm *logv1.VM, readOnly bool) string {
+	return s.describeUser(volumeUID, func(o *logv1.VM, reads bool) bool {
 		return reserve.Blocks(o, vm, readOnly && reads, records.IsMigrating(o))
 	})
 }

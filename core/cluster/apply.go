@@ -40,16 +40,16 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if resp == nil {
 		resp = &logv1.Response{}
 	}
-	leaveVolumesBehind(tx)
+	tx.leaveVolumesBehind()
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 	tx.placePending()
-	repairCopies(tx)
-	deleteStandIns(tx)
+	tx.repairCopies()
+	tx.deleteStandIns()
 	tx.advanceDrains()
-	repairCopies(tx)
+	tx.repairCopies()
 	if tx.holdersChanged || tx.cmd.GetSettle() != nil {
-		placeFloatingAddresses(tx)
+		tx.placeFloatingAddresses()
 	}
 	tx.rememberAnswer(tx.cmd, resp)
 	return resp

@@ -53,7 +53,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), reserve.DevicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)
-	copySite(s).PostponeStart(vm, a)
+	s.copySite().PostponeStart(vm, a)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
@@ -71,12 +71,12 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	if a.Fallback != nil {
 		needs = append(needs, records.InputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
 	}
-	a.Sources = artifactSources(s, needs)
+	a.Sources = s.artifactSources(needs)
 	return a
 }
 
 // artifactSources returns the addresses from which each artifact can be fetched.
-func artifactSources(s *State, artifacts []*logv1.Artifact) (list []*logv1.ArtifactSource) {
+func (s *State) artifactSources(artifacts []*logv1.Artifact) (list []*logv1.ArtifactSource) {
 	for _, art := range artifacts {
 		src := &logv1.ArtifactSource{Artifact: art}
 		for _, id := range s.Artifact(art.Digest).GetNodes() {

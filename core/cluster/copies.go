@@ -21,7 +21,7 @@ import (
 // VMs follow their copies. Each entry ends with that for the volumes that it has touched. The leader proposes a
 // RepairCopiesOp for steps that time or other hosts have made due.
 
-func copySite(s *State) copies.Site {
+func (s *State) copySite() copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
 		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled, CouldRun: s.couldRun,
@@ -35,14 +35,14 @@ func copySite(s *State) copies.Site {
 }
 
 // usersOf returns the result of copies.Writer for a volume, and reports whether an instance of any VM may have it open.
-func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) {
-	return copies.Writer(v, s.VolumeUses(v.GetUid())), isOpenByOther(s, v, nil)
+func (s *State) usersOf(v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) {
+	return copies.Writer(v, s.VolumeUses(v.GetUid())), s.isOpenByOther(v, nil)
 }
 
 // groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.
-func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
-	vm, _ := usersOf(s, v)
-	g := copySite(s).NewGroup(v, vm, s.VolumeUses)
+func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
+	vm, _ := s.usersOf(v)
+	g := s.copySite().NewGroup(v, vm, s.VolumeUses)
 	if records.IsMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
@@ -53,13 +53,13 @@ func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 			g.HasReader = true
 		}
 	}
-	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib, avoided) }
+	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return s.hostsForCopy(vm, mib, avoided) }
 	return g, vm
 }
 
 // hostsForCopy yields the hosts with mib of free disk space that could run a VM, which may be nil. Those that
 // could run it now come first.
-func hostsForCopy(s *State, vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
+func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
 		var need schedule.Need
 		if len(vm.GetSpec().GetShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
@@ -89,8 +89,8 @@ func hostsForCopy(s *State, vm *logv1.VM, mib uint64, avoidedZones []string) ite
 }
 
 // DueRepairs returns the op for the volumes whose next step is due at a logged time, or nil.
-func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
-	site, op := copySite(s), &logv1.RepairCopiesOp{}
+func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
+	site, op := s.copySite(), &logv1.RepairCopiesOp{}
 	site.Now, site.Index = now, site.Index+1
 
 	// Many volumes may wait for the same host, whose copies are listed only once.
@@ -104,8 +104,8 @@ func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
 		if v := s.Volume(name); !site.IsAtRest(v, s.VolumeUses(v.Uid)) {
-			g, vm := groupOf(s, v)
-			if mustAbandon(s, vm) || slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
+			g, vm := s.groupOf(v)
+			if s.mustAbandon(vm) || slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
 				op.Volumes = append(op.Volumes, name)
 			}
 		}
@@ -118,7 +118,7 @@ func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
 }
 
 // touchCopies notes the replicated volumes whose plan may depend on a stored record.
-func touchCopies(tx *tx, record any) {
+func (tx *tx) touchCopies(record any) {
 	switch r := record.(type) {
 	case *logv1.ClusterVolume:
 		if r.Replication != nil {
@@ -135,16 +135,16 @@ func touchCopies(tx *tx, record any) {
 }
 
 // repairCopies takes the due steps of the touched volumes. A step touches its volume again, which may enable another.
-func repairCopies(tx *tx) {
+func (tx *tx) repairCopies() {
 	for range 8 {
 		volumes, vms := tx.touchedVolumes, tx.touchedVMs
 		tx.touchedVolumes, tx.touchedVMs = nil, nil
 		slices.Sort(volumes)
 		for _, name := range slices.Compact(volumes) {
 			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
-				g, _ := groupOf(tx.State, v)
-				for _, e := range copySite(tx.State).Plan(g) {
-					storePlanned(tx, e)
+				g, _ := tx.groupOf(v)
+				for _, e := range tx.copySite().Plan(g) {
+					tx.storePlanned(e)
 				}
 				for vm := range tx.VolumeUses(v.Uid) {
 					vms = append(vms, vm.Name)
@@ -154,29 +154,29 @@ func repairCopies(tx *tx) {
 		slices.Sort(vms)
 		for _, name := range slices.Compact(vms) {
 			if vm := tx.VM(name); vm != nil {
-				followCopies(tx, vm)
+				tx.followCopies(vm)
 			}
 		}
 	}
 }
 
 // storePlanned stores a result of Plan, and passes it on to the VMs that use the volume.
-func storePlanned(tx *tx, e *copies.Edit) {
+func (tx *tx) storePlanned(e *copies.Edit) {
 	v, old := e.Volume, tx.Volume(e.Volume.Name)
-	storeEdit(tx, e)
+	tx.storeEdit(e)
 
 	hasNewWriter := v.NodeId != old.NodeId || v.Status.GetFault() != old.Status.GetFault()
 	if hasNewWriter {
 		tx.notifyVolumeUsers(v)
 	}
 	if e.MustRestartGuest {
-		restartForRepair(tx, v)
+		tx.restartForRepair(v)
 	}
 }
 
 // restartForRepair restarts the VM that writes a volume. A stopped VM stays stopped, and its host repairs without a guest.
-func restartForRepair(tx *tx, v *logv1.ClusterVolume) {
-	vm, _ := usersOf(tx.State, v)
+func (tx *tx) restartForRepair(v *logv1.ClusterVolume) {
+	vm, _ := tx.usersOf(v)
 	if vm.GetPlacement().GetNodeId() != v.NodeId || isBeingRemoved(vm) {
 		return
 	}
@@ -191,7 +191,7 @@ func restartForRepair(tx *tx, v *logv1.ClusterVolume) {
 }
 
 // storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.
-func storeEdit(tx *tx, e *copies.Edit) {
+func (tx *tx) storeEdit(e *copies.Edit) {
 	if !e.IsChanged() {
 		return
 	}
@@ -210,7 +210,7 @@ func storeEdit(tx *tx, e *copies.Edit) {
 		}
 	}
 	tx.putRecord(volumeKey(v.Name), v)
-	vm, _ := usersOf(tx.State, v)
+	vm, _ := tx.usersOf(v)
 	for _, event := range e.Events {
 		tx.addEvent(event.Type, vm.GetName(), event.Node, event.Message)
 	}
@@ -224,22 +224,22 @@ func storeEdit(tx *tx, e *copies.Edit) {
 }
 
 // promoteVolumes makes the copies on a host the writers of a VM's replicated volumes.
-func promoteVolumes(tx *tx, vm *logv1.VM, node uint64) {
+func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := tx.Volume(m.Volume); copies.On(v, node).GetMirror() != nil {
-			e := copySite(tx.State).Edit(v)
+			e := tx.copySite().Edit(v)
 			e.Promote(node)
-			storeEdit(tx, e)
+			tx.storeEdit(e)
 		}
 	}
 }
 
 // followCopies updates a VM's copy_nodes and lease, continues its live migration, and releases it from a host that it can't stay on.
-func followCopies(tx *tx, old *logv1.VM) {
+func (tx *tx) followCopies(old *logv1.VM) {
 	vm := copyVM(old)
 	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return vmspec.IsInVolumes(vm.Spec, d.Name, tx.Volume) })
-	vm.CopyNodes = copySite(tx.State).CommonHosts(vm)
-	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(copySite(tx.State).PrebuildHosts(vm), vm.PreparedNodes) {
+	vm.CopyNodes = tx.copySite().CommonHosts(vm)
+	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(tx.copySite().PrebuildHosts(vm), vm.PreparedNodes) {
 		tx.choosePrebuildHosts(vm)
 	}
 	node := tx.Node(vm.Placement.GetNodeId())
@@ -252,7 +252,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.retryDrains()
 		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {
-			updateLease(tx, tx.VM(vm.Name), id)
+			tx.updateLease(tx.VM(vm.Name), id)
 		}
 		return // the record has touched the VM's volumes again
 	}
@@ -260,15 +260,15 @@ func followCopies(tx *tx, old *logv1.VM) {
 		return
 	}
 	node = copyNode(node)
-	volumes := copySite(tx.State).VolumesOf(vm)
-	isAbandonDue := mustAbandon(tx.State, vm)
-	mustLeave := copySite(tx.State).MustLeave(vm) || isAbandonDue
+	volumes := tx.copySite().VolumesOf(vm)
+	isAbandonDue := tx.mustAbandon(vm)
+	mustLeave := tx.copySite().MustLeave(vm) || isAbandonDue
 	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	switch target := vm.GetMigration().GetOther(); {
 	case records.IsMigrating(vm):
 		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
 		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-		if isCurrent := copySite(tx.State).HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
+		if isCurrent := tx.copySite().HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
 			tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
 			tx.putRecord(vmKey(vm.Name), vm)
 		} else if isCurrent && isPreparing && vm.Migration.Listening {
@@ -292,29 +292,29 @@ func followCopies(tx *tx, old *logv1.VM) {
 }
 
 // isCopyingFrom takes the due steps for the replicated volumes on a drained host, and reports whether a copy is under way.
-func isCopyingFrom(tx *tx, node uint64) bool {
-	touchCopiesOn(tx, node)
-	repairCopies(tx)
+func (tx *tx) isCopyingFrom(node uint64) bool {
+	tx.touchCopiesOn(node)
+	tx.repairCopies()
 	return slices.ContainsFunc(slices.Concat(tx.volumesOf(node), tx.copiesOf(node)), func(v *logv1.ClusterVolume) bool {
-		writer, isInUse := usersOf(tx.State, v)
+		writer, isInUse := tx.usersOf(v)
 		hasSession := !isInUse || writer != nil && v.Replication.GetEpoch() != nil
-		return v.Replication != nil && hasSession && copySite(tx.State).IsBeingCopied(v)
+		return v.Replication != nil && hasSession && tx.copySite().IsBeingCopied(v)
 	})
 }
 
-func touchCopiesOn(tx *tx, node uint64) {
+func (tx *tx) touchCopiesOn(node uint64) {
 	for _, v := range slices.Concat(tx.volumesOf(node), tx.copiesOf(node)) {
-		touchCopies(tx, v)
+		tx.touchCopies(v)
 	}
 }
 
 // editReplicated stores the replicated ones of the named volumes as change leaves them.
-func editReplicated(tx *tx, names []string, change func(*copies.Edit)) {
+func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
 	for _, name := range names {
 		if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
-			e := copySite(tx.State).Edit(v)
+			e := tx.copySite().Edit(v)
 			change(e)
-			storeEdit(tx, e)
+			tx.storeEdit(e)
 		}
 	}
 }
@@ -334,9 +334,9 @@ func observeCopy(site copies.Site, node uint64, r *logv1.VolumeReport, revision 
 }
 
 // replicationOrder returns the order for the copy of a volume on a host, or nil.
-func replicationOrder(s *State, v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
-	return copySite(s).Order(v, node, func() []*logv1.ArtifactSource {
-		vm, _ := usersOf(s, v)
-		return artifactSources(s, records.InputArtifacts(vm.GetSpec(), vm.GetPins()))
+func (s *State) replicationOrder(v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
+	return s.copySite().Order(v, node, func() []*logv1.ArtifactSource {
+		vm, _ := s.usersOf(v)
+		return s.artifactSources(records.InputArtifacts(vm.GetSpec(), vm.GetPins()))
 	})
 }

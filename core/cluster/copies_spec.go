@@ -22,12 +22,12 @@ import (
 // The name of such a volume has dots, so that no user can create or attach it.
 
 // ownVolume returns the volume that holds a VM's disk, or nil.
-func ownVolume(s *State, vm *logv1.VM, disk string) *logv1.ClusterVolume {
+func (s *State) ownVolume(vm *logv1.VM, disk string) *logv1.ClusterVolume {
 	return s.Volume(vmspec.OwnMount(vm.Spec, disk).GetVolume())
 }
 
 // ownHolds returns a hold of each volume that a VM owns, also of those that its spec has dropped.
-func ownHolds(s *State, vm *logv1.VM) (holds []*logv1.VolumeHold) {
+func (s *State) ownHolds(vm *logv1.VM) (holds []*logv1.VolumeHold) {
 	s.idx.Replicated.Ascend(vm.Name+".", func(name string, _ struct{}) bool {
 		if v := s.Volume(name); v.Owner == vm.Uid {
 			holds = append(holds, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
@@ -38,12 +38,12 @@ func ownHolds(s *State, vm *logv1.VM) (holds []*logv1.VolumeHold) {
 }
 
 // ownVolumeUID returns the uid of an own volume that the current entry creates.
-func ownVolumeUID(s *State, disk string) string {
+func (s *State) ownVolumeUID(disk string) string {
 	return fmt.Sprintf("%d-%d.disk-%s", s.meta.Generation, s.meta.Applied, disk)
 }
 
 // ownOvercommit returns the overcommit of a new own volume. The layer is the only own disk that is overcommitted.
-func ownOvercommit(s *State, spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
+func (s *State) ownOvercommit(spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
 	if m.Disk == bootspec.LayerDisk && bootspec.LayerMiB(spec.GetImage()) > 0 {
 		return s.layerOvercommit()
 	}
@@ -51,7 +51,7 @@ func ownOvercommit(s *State, spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
 }
 
 // checkCopyCount refuses more copies than the cluster has hosts.
-func checkCopyCount(s *State, count uint32) *logv1.Response {
+func (s *State) checkCopyCount(count uint32) *logv1.Response {
 	if count > 1 && int(count) > s.hostCount {
 		return refuseField("spec.copies", text.CopiesNeedHosts, count, s.hostCount)
 	}
@@ -59,7 +59,7 @@ func checkCopyCount(s *State, count uint32) *logv1.Response {
 }
 
 // defaultCopies returns the number of copies for a new VM. The setting skips a VM whose hosts can't give it copies.
-func defaultCopies(s *State, spec *logv1.VMSpec) uint32 {
+func (s *State) defaultCopies(spec *logv1.VMSpec) uint32 {
 	count := vmspec.DefaultCopies(spec, min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount)), s.Volume)
 	if count == spec.Copies {
 		return count
@@ -77,9 +77,9 @@ func defaultCopies(s *State, spec *logv1.VMSpec) uint32 {
 
 // planVolumeCopies returns the changes of existing volumes, and the new own volumes, that a VM's new spec
 // requires. old is nil for a new VM. A volume loses copies only if its VM had it with more.
-func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
+func (tx *tx) planVolumeCopies(vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
 	count, was := vm.Spec.Copies, old.GetSpec().GetCopies()
-	if resp := checkCopyCount(tx.State, count); resp != nil && count > was && (old != nil || vm.Restore == nil) { // a clone gets as many as it can
+	if resp := tx.checkCopyCount(count); resp != nil && count > was && (old != nil || vm.Restore == nil) { // a clone gets as many as it can
 		return nil, nil, resp
 	}
 	for _, m := range vm.Spec.Volumes {
@@ -90,30 +90,30 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 		case m.Own && v.GetDeleting():
 			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
 		case m.Own && v == nil:
-			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
-			v.Owner, v.Written, v.OvercommitMilli = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m), ownOvercommit(tx.State, vm.Spec, m)
+			v = tx.newVolume(m.Volume, tx.ownVolumeUID(m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
+			v.Owner, v.Written, v.OvercommitMilli = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m), tx.ownOvercommit(vm.Spec, m)
 			created = append(created, v)
 		case v != nil && !m.ReadOnly:
-			e := copySite(tx.State).Edit(v)
+			e := tx.copySite().Edit(v)
 			isNew := !slices.ContainsFunc(old.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })
 			if (isNew || count != was) && int(count) > copies.Wanted(v) || !isNew && count < was {
 				e.SetWanted(count)
 			}
-			if resp := cmp.Or(checkReplicable(e.Volume, v), growCopies(tx.State, e, size)); resp != nil {
+			if resp := cmp.Or(checkReplicable(e.Volume, v), tx.growCopies(e, size)); resp != nil {
 				return nil, nil, resp
 			}
 			edits = append(edits, e)
 		}
 	}
-	return edits, created, checkAddedDiskSpace(tx.State, vm, old, edits)
+	return edits, created, tx.checkAddedDiskSpace(vm, old, edits)
 }
 
 // checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The placement of old, which may
 // be nil, does not shrink before the new spec runs.
-func checkAddedDiskSpace(s *State, vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
+func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
 	added := copies.AddedReservations(edits, s.Volume)
 	if p := old.GetPlacement(); p != nil {
-		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib-convertedMiB(s, old, vm.Spec))
+		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib-s.convertedMiB(old, vm.Spec))
 		if vm.Deallocated {
 			need = reserve.KeptDiskMiB(vm.Spec, need)
 		}
@@ -130,12 +130,12 @@ func checkAddedDiskSpace(s *State, vm, old *logv1.VM, edits []*copies.Edit) *log
 }
 
 // storeVolumeCopies stores the results of planVolumeCopies, and other new volumes of the VM. The caller must not hold a copy of a node.
-func storeVolumeCopies(tx *tx, vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
+func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
 	for _, e := range edits {
 		if e.Volume.Replication != nil {
 			e.Reorder() // the files to prefetch may have changed
 		}
-		storeEdit(tx, e)
+		tx.storeEdit(e)
 	}
 	for _, v := range created {
 		if vm.Spec.Copies > 1 || v.Owner != "" {
@@ -158,7 +158,7 @@ func checkReplicable(v, old *logv1.ClusterVolume) *logv1.Response {
 }
 
 // growCopies grows a volume and its mirrors to at least mib, or returns a refusal.
-func growCopies(s *State, e *copies.Edit, mib uint64) *logv1.Response {
+func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 	v := e.Volume
 	if mib <= v.Spec.SizeMib {
 		return nil
@@ -177,7 +177,7 @@ func growCopies(s *State, e *copies.Edit, mib uint64) *logv1.Response {
 }
 
 // changeableVolume returns a volume that a user may change by its name, or a refusal.
-func changeableVolume(s *State, name string) (*logv1.ClusterVolume, *logv1.Response) {
+func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Response) {
 	switch v := s.Volume(name); {
 	case v == nil:
 		return nil, noVolume(name)
@@ -190,30 +190,30 @@ func changeableVolume(s *State, name string) (*logv1.ClusterVolume, *logv1.Respo
 	}
 }
 
-func setCopies(tx *tx, op *logv1.SetCopiesOp) *logv1.Response {
-	v, resp := changeableVolume(tx.State, op.Name)
+func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
+	v, resp := tx.changeableVolume(op.Name)
 	if resp != nil {
 		return resp
 	}
-	e := copySite(tx.State).Edit(v)
+	e := tx.copySite().Edit(v)
 	e.SetWanted(op.Copies)
-	vm, _ := usersOf(tx.State, v)
+	vm, _ := tx.usersOf(v)
 	switch resp = checkReplicable(e.Volume, v); {
 	case resp != nil:
 		return resp
-	case int(op.Copies) > copies.Wanted(v) && checkCopyCount(tx.State, op.Copies) != nil:
-		return checkCopyCount(tx.State, op.Copies)
+	case int(op.Copies) > copies.Wanted(v) && tx.checkCopyCount(op.Copies) != nil:
+		return tx.checkCopyCount(op.Copies)
 	case vm != nil && op.Copies > 1 && !vmspec.Supports(vm.Spec, vmspec.Copies):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, v.Name)
 	}
-	storeEdit(tx, e)
+	tx.storeEdit(e)
 	tx.notifyVolumeUsers(e.Volume)
 	return volumeResponse(tx.Volume(v.Name))
 }
 
 // recoverVolume orders the recovery of a volume, and of the others of its VM that have no current copy on that host.
-func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
-	v, from, site := tx.Volume(op.Name), tx.NodeByName(op.From), copySite(tx.State)
+func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
+	v, from, site := tx.Volume(op.Name), tx.NodeByName(op.From), tx.copySite()
 	switch {
 	case v == nil:
 		return noVolume(op.Name)
@@ -222,35 +222,35 @@ func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
 	case site.WhyNotRecoverable(v, from) != nil:
 		return &logv1.Response{Error: site.WhyNotRecoverable(v, from)}
 	}
-	g, _ := groupOf(tx.State, v)
+	g, _ := tx.groupOf(v)
 	edits, err := site.Recover(g, from)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
 	for _, e := range edits {
-		storeEdit(tx, e)
+		tx.storeEdit(e)
 	}
-	repairCopies(tx)
+	tx.repairCopies()
 	return volumeResponse(tx.Volume(v.Name))
 }
 
 // verifyVolume orders the comparison of the current copies of a volume.
-func verifyVolume(tx *tx, op *logv1.VerifyVolumeOp) *logv1.Response {
+func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 	v := tx.Volume(op.Name)
 	if v == nil {
 		return noVolume(op.Name)
 	}
 
-	e := copySite(tx.State).Edit(v)
+	e := tx.copySite().Edit(v)
 	if err := e.Verify(); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	storeEdit(tx, e)
+	tx.storeEdit(e)
 	return volumeResponse(tx.Volume(v.Name))
 }
 
 // repairVolume orders that the copies of a volume get the version of one host where they differ.
-func repairVolume(tx *tx, op *logv1.RepairVolumeOp) *logv1.Response {
+func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 	v, from := tx.Volume(op.Name), tx.NodeByName(op.From)
 	if v == nil {
 		return noVolume(op.Name)
@@ -259,22 +259,22 @@ func repairVolume(tx *tx, op *logv1.RepairVolumeOp) *logv1.Response {
 		return noNode(op.From)
 	}
 
-	g, _ := groupOf(tx.State, v)
-	e := copySite(tx.State).Edit(v)
+	g, _ := tx.groupOf(v)
+	e := tx.copySite().Edit(v)
 	if err := e.Repair(g, from); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	storeEdit(tx, e)
-	repairCopies(tx)
+	tx.storeEdit(e)
+	tx.repairCopies()
 	return volumeResponse(tx.Volume(v.Name))
 }
 
 // renewOwnVolumes replaces the named disks of vm whose volumes are lost with empty ones. The caller must store the modified vm.
-func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) *logv1.Response {
+func (tx *tx) renewOwnVolumes(vm *logv1.VM, names []string) *logv1.Response {
 	if node := tx.Node(vm.Placement.GetNodeId()); node != nil && len(names) > 0 {
 		added := int64(vm.Placement.DiskMib - tx.VM(vm.Name).Placement.DiskMib) // by this start
 		for _, name := range names {
-			v := ownVolume(tx.State, vm, name)
+			v := tx.ownVolume(vm, name)
 			added += int64(reserve.VolumeMiB(v)) - copies.Reservations(v)[node.Id]
 		}
 		if resp := tx.checkDiskSpace(node, uint64(max(added, 0))); resp != nil {
@@ -282,12 +282,12 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) *logv1.Response {
 		}
 	}
 	for i, h := range vm.Volumes {
-		if j := slices.IndexFunc(names, func(name string) bool { return ownVolume(tx.State, vm, name).GetUid() == h.Uid }); j >= 0 {
-			e := copySite(tx.State).Edit(tx.Volume(h.Volume))
-			e.GiveUp(ownVolumeUID(tx.State, names[j]))
+		if j := slices.IndexFunc(names, func(name string) bool { return tx.ownVolume(vm, name).GetUid() == h.Uid }); j >= 0 {
+			e := tx.copySite().Edit(tx.Volume(h.Volume))
+			e.GiveUp(tx.ownVolumeUID(names[j]))
 			vm.Volumes[i] = &logv1.VolumeHold{Volume: h.Volume, Uid: e.Volume.Uid}
 			tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: h.Uid, Name: h.Volume})
-			storeEdit(tx, e)
+			tx.storeEdit(e)
 		}
 	}
 	if node := tx.Node(vm.Placement.GetNodeId()); node != nil {
@@ -299,26 +299,26 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) *logv1.Response {
 }
 
 // convertedMiB returns the reserved space of a placed VM's disks that the next spec keeps in volumes, which take their files over.
-func convertedMiB(s *State, old *logv1.VM, next *logv1.VMSpec) uint64 {
+func (s *State) convertedMiB(old *logv1.VM, next *logv1.VMSpec) uint64 {
 	converted := logv1.Shallow(old.Spec)
 	converted.Volumes = slices.Concat(old.Spec.Volumes, next.Volumes)
 	return min(s.specNeed(old.Spec).DiskMiB-s.specNeed(converted).DiskMiB, old.Placement.DiskMib)
 }
 
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
-func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
-	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
+func (s *State) HostLossRisk(vm *logv1.VM) copies.Risk {
+	return s.copySite().Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
 }
 
 // mayHaveKeptDisks reports whether a VM was deleted with keep_disks, or its tombstone may have expired.
-func mayHaveKeptDisks(s *State, uid string) bool {
+func (s *State) mayHaveKeptDisks(uid string) bool {
 	kept, isKnown := s.idx.DeletedVMs.Get(uid)
 	return kept || !isKnown && s.tombstoneCount >= s.retention.Removals
 }
 
 // leaveVolumesBehind drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then
 // reports its copy as an orphan. The operation itself can't do this, because it holds a copy of a node.
-func leaveVolumesBehind(tx *tx) {
+func (tx *tx) leaveVolumesBehind() {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(tx.leftVolumes))) {
 		reserved := copies.Reservations(tx.Volume(name))
 		for _, id := range slices.Sorted(maps.Keys(reserved)) {

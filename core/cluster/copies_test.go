@@ -90,7 +90,7 @@ func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.SetChange {
 func (s copyFixture) runHosts() {
 	s.t.Helper()
 	for range 100 {
-		op := DueRepairs(s.State, s.meta.LoggedTime)
+		op := s.State.DueRepairs(s.meta.LoggedTime)
 		if op != nil {
 			s.apply(op)
 		}
@@ -402,7 +402,7 @@ func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
 	spec := clone(s.VM("db").WrittenSpec)
 	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
 	s.accept(updateCmd("db", spec))
-	wantFields(t, ownVolume(s.State, s.VM("db"), "late"), fields{"Written": false, "NodeId": s.ant})
+	wantFields(t, s.State.ownVolume(s.VM("db"), "late"), fields{"Written": false, "NodeId": s.ant})
 }
 
 func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
@@ -415,7 +415,7 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 	}
 	s = newCopyFixture(t)
 	onlyVoter := slices.Values([]*logv1.Node{{Id: s.ant, Server: logv1.ServerState_SERVER_STATE_VOTER}})
-	site, vm := copySite(s.State), s.VM("db")
+	site, vm := s.State.copySite(), s.VM("db")
 	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; "+text.CopiesLackQuorum.With("bee", "ant"))
 }
 
@@ -445,18 +445,18 @@ func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 // Seed 820925: a new disk without a host kept the other volume from its third copy.
 func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 	s := newCopyFixture(t)
-	g, _ := groupOf(s.State, s.Volume("data"))
+	g, _ := s.State.groupOf(s.Volume("data"))
 	more := clone(g.Volumes[0])
 	more.Spec.Copies = 3
 	g.Volumes = []*logv1.ClusterVolume{{Spec: more.Spec, Replication: &logv1.Replication{}}, more}
-	wantEqual(t, len(copySite(s.State).Plan(g)[1].Volume.Copies), 2)
+	wantEqual(t, len(s.State.copySite().Plan(g)[1].Volume.Copies), 2)
 }
 
 func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 	s := newCopyFixture(t)
 	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
 	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
-	wantEqual(t, len(slices.Collect(hostsForCopy(s.State, vm, 1, nil))) > 0, true)
+	wantEqual(t, len(slices.Collect(s.State.hostsForCopy(vm, 1, nil))) > 0, true)
 }
 
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
@@ -521,7 +521,7 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.PlaceOp{})
-	s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+	s.apply(s.State.DueRepairs(s.meta.LoggedTime))
 	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsBehind.With("data", "cat"))), true)
 
 	s.runHosts()
@@ -533,7 +533,7 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 // changeSet reports one change of the set of one volume by the writer on ant. host is the mirror that it concerns.
 func (s copyFixture) changeSet(volume string, kind logv1.SetChangeKind, host uint64) {
 	v := s.Volume(volume)
-	o := replicationOrder(s.State, v, s.ant)
+	o := s.State.replicationOrder(v, s.ant)
 	change := &logv1.SetChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: host, Copy: copies.On(v, host).Copy}}
 	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
 		Revision: s.index, Sequence: s.Node(s.ant).Host.VolumeSequence + 1,
@@ -600,9 +600,9 @@ func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
 	s := newCopyFixture(t)
 	v, sc := s.Volume("data"), scene{s.fixture}
 	sc.editVM("db", fields{"Deallocated": true, "Run": false, "Placement.NodeId": s.cat})
-	wantEqual(t, isOpenByOther(s.State, v, &logv1.VM{Uid: "waiting"}), false)
+	wantEqual(t, s.State.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), false)
 	sc.editVM("db", fields{"Placement.NodeId": s.ant})
-	wantEqual(t, isOpenByOther(s.State, v, &logv1.VM{Uid: "waiting"}), true)
+	wantEqual(t, s.State.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), true)
 }
 
 // Seed 1334087: a lost host without a file of the volume took the place of a copy.

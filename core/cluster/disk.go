@@ -231,7 +231,7 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
 // empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
-	if vm.Searching && awaitsAllHosts(vm) || awaitsVolumeSearch(s, vm) && !mutant.On("UnboundVolumeNotSearched") {
+	if vm.Searching && awaitsAllHosts(vm) || s.awaitsVolumeSearch(vm) && !mutant.On("UnboundVolumeNotSearched") {
 		var silent []string
 		for n := range Find[*logv1.Node](s, "", catalog.Searching) {
 			silent = append(silent, n.Name)
@@ -253,7 +253,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		missing = nil
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) && !copySite(tx.State).IsLost(ownVolume(tx.State, vm, name)) {
+		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) && !tx.copySite().IsLost(tx.ownVolume(vm, name)) {
 			return &logv1.Response{Error: invalidField("new_disks", text.DiskNotMissing, vm.Name, name)}
 		}
 	}
@@ -265,8 +265,8 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	if len(names) == 0 {
 		return nil
 	}
-	lost := slices.DeleteFunc(slices.Clone(names), func(d string) bool { return !copySite(tx.State).IsLost(ownVolume(tx.State, vm, d)) })
-	if resp := renewOwnVolumes(tx, vm, lost); resp != nil {
+	lost := slices.DeleteFunc(slices.Clone(names), func(d string) bool { return !tx.copySite().IsLost(tx.ownVolume(vm, d)) })
+	if resp := tx.renewOwnVolumes(vm, lost); resp != nil {
 		return resp
 	}
 	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
@@ -308,7 +308,7 @@ func (s *State) Disposals(node uint64, found []*logv1.FoundVM) (list []*logv1.Di
 func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 	vm := s.VMByUID(f.Uid)
 	switch {
-	case vm.GetKeepDisks(), vm == nil && mayHaveKeptDisks(s, f.Uid) && !mutant.On("LostHostDeletesKeptDisks"):
+	case vm.GetKeepDisks(), vm == nil && s.mayHaveKeptDisks(f.Uid) && !mutant.On("LostHostDeletesKeptDisks"):
 		return &logv1.Disposal{}
 	case vm == nil:
 		return &logv1.Disposal{All: s.isKnownUID(f.Uid)}

@@ -80,11 +80,11 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_SetHostKey:
 		return tx.setHostKey(op.SetHostKey), true
 	case *logv1.Command_PutSecret:
-		return putSecret(tx, op.PutSecret), true
+		return tx.putSecret(op.PutSecret), true
 	case *logv1.Command_ResealSecret:
-		return resealSecret(tx, op.ResealSecret), true
+		return tx.resealSecret(op.ResealSecret), true
 	case *logv1.Command_DeleteSecret:
-		return deleteSecret(tx, op.DeleteSecret.GetName()), true
+		return tx.deleteSecret(op.DeleteSecret.GetName()), true
 	case *logv1.Command_SessionOp:
 		return tx.applySessionOp(op.SessionOp), true
 	case *logv1.Command_TagOnly:
@@ -103,9 +103,9 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_RemoveNode:
 		return tx.removeNode(op.RemoveNode), true
 	case *logv1.Command_SetVote:
-		return setVote(tx, op.SetVote), true
+		return tx.setVote(op.SetVote), true
 	case *logv1.Command_Absence:
-		setAbsence(tx, op.Absence)
+		tx.setAbsence(op.Absence)
 		return nil, true
 	case *logv1.Command_Cordon:
 		return tx.cordonNode(op.Cordon), true
@@ -137,13 +137,13 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_CreateVolume:
 		return tx.createVolume(op.CreateVolume), true
 	case *logv1.Command_SetCopies:
-		return setCopies(tx, op.SetCopies), true
+		return tx.setCopies(op.SetCopies), true
 	case *logv1.Command_RecoverVolume:
-		return recoverVolume(tx, op.RecoverVolume), true
+		return tx.recoverVolume(op.RecoverVolume), true
 	case *logv1.Command_VerifyVolume:
-		return verifyVolume(tx, op.VerifyVolume), true
+		return tx.verifyVolume(op.VerifyVolume), true
 	case *logv1.Command_RepairVolume:
-		return repairVolume(tx, op.RepairVolume), true
+		return tx.repairVolume(op.RepairVolume), true
 	case *logv1.Command_RepairCopies:
 		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
 		return nil, true
@@ -195,9 +195,9 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_DeleteNetwork:
 		return tx.deleteNetwork(op.DeleteNetwork), true
 	case *logv1.Command_AddFloatingAddress:
-		return addFloatingAddress(tx, op.AddFloatingAddress.GetAddress()), true
+		return tx.addFloatingAddress(op.AddFloatingAddress.GetAddress()), true
 	case *logv1.Command_DeleteFloatingAddress:
-		return deleteFloatingAddress(tx, op.DeleteFloatingAddress.GetAddress()), true
+		return tx.deleteFloatingAddress(op.DeleteFloatingAddress.GetAddress()), true
 	case *logv1.Command_CreateToken:
 		return tx.createToken(op.CreateToken), true
 	case *logv1.Command_DeleteToken:

@@ -136,7 +136,7 @@ func (tx *tx) retryDrains() {
 }
 
 // touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or on a host that is being emptied.
-func touchDrains(tx *tx, record proto.Message) {
+func (tx *tx) touchDrains(record proto.Message) {
 	if tx.idx.DrainedNodes.Len() == 0 {
 		return
 	}
@@ -214,7 +214,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 		}
 	}
 	for _, vm := range placed {
-		if n.Drain.StopLocal && owndisk.WaitsForHost(vm) && service.ReliefFor(vm, otherReplicas(tx.State, vm)).Await != "" {
+		if n.Drain.StopLocal && owndisk.WaitsForHost(vm) && service.ReliefFor(vm, tx.otherReplicas(vm)).Await != "" {
 			left++
 			continue
 		}
@@ -236,7 +236,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				}
 				continue
 			}
-			if vm.Run && !prepareLeave(tx, vm, r) {
+			if vm.Run && !tx.prepareLeave(vm, r) {
 				continue
 			}
 			leaving++
@@ -246,7 +246,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
-	if done := !isCopyingFrom(tx, n.Id) && leaving == 0 && left == 0; done != n.Drain.Done {
+	if done := !tx.isCopyingFrom(n.Id) && leaving == 0 && left == 0; done != n.Drain.Done {
 		m := copyNode(tx.Node(n.Id))
 		m.Drain = clone(m.Drain)
 		m.Drain.Done = done
@@ -409,7 +409,7 @@ func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node
 		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
-		noRoom, awaits, relief := "", "", service.ReliefFor(vm, stopped.Apply(otherReplicas(s, vm)))
+		noRoom, awaits, relief := "", "", service.ReliefFor(vm, stopped.Apply(s.otherReplicas(vm)))
 		if stopLocal && owndisk.WaitsForHost(vm) {
 			awaits = service.Relief{Await: relief.Await}.Clause()
 		}

@@ -66,11 +66,11 @@ func TestManyDrainsWaitForPlaceOp(t *testing.T) {
 	s.accept(&logv1.DrainOp{Name: "ant", Parallel: 1})
 	s.wantVM("web", fields{"Placement.Leaving": true})
 	s.observe("web", fields{"Removed": true})
-	wantEqual(t, NeedsPlaceOp(s.State), true)
+	wantEqual(t, s.State.NeedsPlaceOp(), true)
 	s.wantVM("db", fields{"Placement.Leaving": false})
 	s.accept(&logv1.PlaceOp{})
 	s.wantVM("db", fields{"Placement.Leaving": true})
-	wantEqual(t, NeedsPlaceOp(s.State), false)
+	wantEqual(t, s.State.NeedsPlaceOp(), false)
 }
 
 func TestShutdownDoesNotWaitForPlaceOp(t *testing.T) {

@@ -65,16 +65,16 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		out.Verdicts = append(out.Verdicts, v)
 		return hosts != maxHosts
 	})
-	survival := copySite(s).Describe(vm, HostLossRisk(s, vm)) + copySite(s).DescribeFaults(vm)
+	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm)
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
-	if refusal := admitStart(s, copyVM(vm), nil); refusal != nil && !vm.Deleting {
+	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
 		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))
 	}
 	return out, nil
 }
 
 // Obstacles yields the hosts that have the data of an unplaced VM, each with what keeps the VM off it.
-func Obstacles(s *State, vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstacle] {
+func (s *State) Obstacles(vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstacle] {
 	return func(yield func(*logv1.Node, []schedule.Obstacle) bool) {
 		need := s.vmNeed(vm)
 		s.Nodes(func(n *logv1.Node) bool {
@@ -178,7 +178,7 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 		return message
 	}
 	for _, m := range vm.Spec.GetVolumes() {
-		if m.Own && copySite(s).IsLost(s.Volume(m.Volume)) {
+		if m.Own && s.copySite().IsLost(s.Volume(m.Volume)) {
 			return text.DiskMissingWhy.With(m.Disk, s.Volume(m.Volume).Status.Message, text.DiskChoices.With(vm.Name, m.Disk))
 		}
 		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST || s.Volume(m.Volume).GetReplication().GetSearching() {

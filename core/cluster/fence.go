@@ -64,7 +64,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		tx.releaseFenced(n, op)
 		tx.putRecord(nodeKey(n.Id), n)
 	}
-	touchCopiesOn(tx, n.Id)
+	tx.touchCopiesOn(n.Id)
 	tx.retryDrains()
 	return nodeResponse(n)
 }

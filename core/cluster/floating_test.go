@@ -34,7 +34,7 @@ func (s scene) addVerified(address string) {
 
 func (s scene) wantHolder(address, host string) {
 	s.t.Helper()
-	wantEqual(s.t, s.Node(FloatingAddress(s.State, address).GetNodeId()).GetName(), host)
+	wantEqual(s.t, s.Node(s.State.FloatingAddress(address).GetNodeId()).GetName(), host)
 }
 
 func TestAddFloatingAddressRefusals(t *testing.T) {
@@ -62,9 +62,9 @@ func TestAddressThatAnswersIsNotTaken(t *testing.T) {
 	s.reportFloating("bee", &logv1.FloatingReport{Uid: uid}) // only the chosen host counts
 	s.reportFloating("ant", &logv1.FloatingReport{Uid: uid, UsedBy: "02:00:00:00:00:01"})
 	s.suspect("bee", true)
-	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "02:00:00:00:00:01", "NodeId": 0, "Verified": false})
+	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "02:00:00:00:00:01", "NodeId": 0, "Verified": false})
 	s.addVerified(anAddress)
-	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "", "Verified": true})
+	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "", "Verified": true})
 }
 
 func TestFloatingAddressMovesToBetterHost(t *testing.T) {
@@ -139,5 +139,5 @@ func TestAddressThatAHostOwnsIsGivenUp(t *testing.T) {
 	s.reportNetwork(s.id("cat"), r)
 	s.suspect("bee", true)
 	s.suspect("ant", true)
-	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "cat", "NodeId": 0})
+	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0})
 }

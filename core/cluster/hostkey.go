@@ -16,7 +16,7 @@ func (s *State) HostKey(vm string) *logv1.HostKey {
 }
 
 // HostKeys returns all SSH host keys, in the order of their VMs' names.
-func HostKeys(s *State) (list []*logv1.HostKey) {
+func (s *State) HostKeys() (list []*logv1.HostKey) {
 	ascendRecords(s, hostKeyPrefix, "", func(k *logv1.HostKey) bool {
 		list = append(list, k)
 		return true

@@ -352,7 +352,7 @@ func (d *driver) checkOrders(cmd *logv1.Command) string {
 
 // checkNothingOverlooked checks that another pass over waiting VMs and drains would move no VM.
 func (d *driver) checkNothingOverlooked() string {
-	if NeedsPlaceOp(d.State) || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
+	if d.State.NeedsPlaceOp() || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
 		return ""
 	}
 	s, why := d.Freeze(), ""

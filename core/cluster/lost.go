@@ -89,7 +89,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 	if n.Host.GetEpoch() != 0 && off && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
 		tx.markOff(n)
 	}
-	n.Name = freeName(tx.State, n.Name, "-lost")
+	n.Name = tx.freeName(n.Name, "-lost")
 	tx.putRecord(nodeKey(n.Id), n)
 	n = clone(n)
 	tx.raiseLevel()
@@ -161,7 +161,7 @@ func (tx *tx) retireNode(n *logv1.Node) {
 }
 
 // freeName returns a name that no node has: name+suffix, name+suffix-2, and so on.
-func freeName(s *State, name, suffix string) string {
+func (s *State) freeName(name, suffix string) string {
 	for i := 1; ; i++ {
 		if i == 100 { // many machines have this name
 			i += s.idx.NodeByID.Len()

@@ -73,11 +73,11 @@ func TestRemovalConfirmsOffOnlyForUnresponsiveMachine(t *testing.T) {
 func TestFreeNameIsValidAndUnused(t *testing.T) {
 	long := strings.Repeat("x", vmspec.MaxName-6)
 	s := newScene(t, "ant", "ant-lost", "ant-lost-2")
-	wantEqual(t, freeName(s.State, "ant", ""), "ant-2")
+	wantEqual(t, s.State.freeName("ant", ""), "ant-2")
 	for name, want := range map[string]string{
 		"bee": "bee-lost", "ant": "ant-lost-3", long + "y": long + "y-lost", long + "yz": long + "y-lost", long + "-z": long + "-lost",
 	} {
-		wantEqual(t, freeName(s.State, name, "-lost"), want)
+		wantEqual(t, s.State.freeName(name, "-lost"), want)
 	}
 }
 

@@ -32,12 +32,12 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if _, used := tx.idx.OwnerByPublicKey.Get(op.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
-	if err := floatingSite(tx.State).CheckJoin(op); err != nil {
+	if err := tx.floatingSite().CheckJoin(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	name := op.Name
 	if op.AnyName {
-		name = freeName(tx.State, name, "")
+		name = tx.freeName(name, "")
 	}
 	if tx.NodeByName(name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeExists, op.Name)
@@ -45,7 +45,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if level := tx.meta.Settings.GetLevel(); op.Level < level {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
 	}
-	if op.Server && Voting(tx.State).IsFull() {
+	if op.Server && tx.Voting().IsFull() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, votes.MaxServers)
 	}
 	if err := tx.addresses.CheckRoutes(name, ipam.JoiningRanges(op)); err != nil {
@@ -91,7 +91,7 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	role := tx.token(c.Token).GetNodeRole()
 	op = clone(op)
 	op.Key = c.Key
-	if !Voting(tx.State).AdmitsServer(role) {
+	if !tx.Voting().AdmitsServer(role) {
 		if !op.Host {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
 		}
@@ -104,7 +104,7 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	tx.spendToken(c)
 	n := copyNode(resp.GetNode())
 	if op.Server {
-		editVoting(tx).Admit(n, role)
+		tx.editVoting().Admit(n, role)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
@@ -143,7 +143,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	n := copyNode(old)
 	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
 	if op.Start != 0 {
-		n.MachineAddresses = nettable.CleanAddresses(op.MachineAddresses, nil, Site(tx.State))
+		n.MachineAddresses = nettable.CleanAddresses(op.MachineAddresses, nil, tx.Site())
 	}
 	switch owner := tx.NodeAt(n.Address); {
 	case n.Address == old.Address:
@@ -170,7 +170,7 @@ func (tx *tx) resendAddress(n *logv1.Node) {
 		volumes = tx.idx.Replicated.Keys()
 		break
 	}
-	editReplicated(tx, volumes, (*copies.Edit).Reorder)
+	tx.editReplicated(volumes, (*copies.Edit).Reorder)
 	for vm := range Find[*logv1.VM](tx.State, "", catalog.OnNode(n.Id)) {
 		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
 	}
@@ -221,7 +221,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	n := clone(old)
 	n.Cordoned, n.Drain = true, nil
 	if IsServer(n) {
-		if err := editVoting(tx).Remove(n); err != nil {
+		if err := tx.editVoting().Remove(n); err != nil {
 			return &logv1.Response{Error: err}
 		}
 	}
@@ -230,7 +230,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 		n.Host.Unsearched = false
 	}
 	if op.Lost && op.Evict && rekey.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
-		exposeKeys(tx, old)
+		tx.exposeKeys(old)
 	}
 	if op.Lost {
 		tx.loseNode(n, op.Off)
@@ -265,8 +265,8 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times
 	for _, old := range slices.Collect(s.Servers) {
 		switch n := copyNode(old); {
 		case n.Server != logv1.ServerState_SERVER_STATE_LEAVING:
-			if e := editVoting(tx).Follow(n); n.Server != old.Server {
-				putServer(tx, n, e)
+			if e := tx.editVoting().Follow(n); n.Server != old.Server {
+				tx.putServer(n, e)
 			}
 		case slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id):
 		case n.Host == nil:

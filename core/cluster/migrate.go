@@ -200,7 +200,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	if k := hypervisor.Get(records.HypervisorOf(vm)); k != nil {
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
 	}
-	n.Replicas = replicaPlaces(s, vm)
+	n.Replicas = s.replicaPlaces(vm)
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
@@ -219,12 +219,12 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	fits := func(id uint64) bool {
 		return id != from.Id && (to == nil || id == to.Id) && s.whyUnfitTarget(vm, from, s.Node(id)) == ""
 	}
-	if volumes := copySite(s).VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
+	if volumes := s.copySite().VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
 		less := need
 		for _, v := range volumes {
 			less.DiskMiB -= reserve.VolumeMiB(v)
 		}
-		if id := r.ClaimAmong(copies.InSet(volumes[0]), vm, less, func(id uint64) bool { return copySite(s).HasCopiesOn(vm, id) && fits(id) }); id != 0 {
+		if id := r.ClaimAmong(copies.InSet(volumes[0]), vm, less, func(id uint64) bool { return s.copySite().HasCopiesOn(vm, id) && fits(id) }); id != 0 {
 			return s.Node(id)
 		}
 	}
@@ -453,7 +453,7 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			if m.Loaded {
 				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
-			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !copySite(tx.State).HasCopiesOn(vm, n.Id) {
+			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !tx.copySite().HasCopiesOn(vm, n.Id) {
 				m.Listening, m.Message = true, text.CopiesCatchUp.With(m.To)
 			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
 				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
@@ -477,7 +477,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	m := old.GetMigration()
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
 	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() &&
-		copySite(tx.State).HasCopiesOn(old, to.GetId())
+		tx.copySite().HasCopiesOn(old, to.GetId())
 	if !ready && !(mutant.On("SwitchUnchecked") && records.IsMigrating(old)) || op.Term != tx.term && !mutant.On("SwitchUnchecked") {
 		return nil
 	}
@@ -494,7 +494,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
 	tx.switchVolumes(vm, to)
-	promoteVolumes(tx, vm, to.Id)
+	tx.promoteVolumes(vm, to.Id)
 	owndisk.Move(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)

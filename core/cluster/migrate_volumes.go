@@ -43,10 +43,10 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-func copyOrder(s *State, v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
+func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: copies.OrderedMiB(v, c), Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
-		Made: c.Mirror.GetMade(), OvercommitMilli: v.OvercommitMilli, Replication: replicationOrder(s, v, c.NodeId),
+		Made: c.Mirror.GetMade(), OvercommitMilli: v.OvercommitMilli, Replication: s.replicationOrder(v, c.NodeId),
 	}
 }
 
@@ -139,8 +139,8 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.VolumeGone.With(m.Volume), ""
 		case m.ReadOnly:
 			return text.ReadOnlyVolumeStays.With(v.Name, v.Node), text.OnlyWrittenVolumesMove.With()
-		case otherUser(s, v, vm.Uid) != "":
-			return text.VolumeShared.With(otherUser(s, v, vm.Uid), v.Name), text.OnlyOwnVolumesMove.With()
+		case s.otherUser(v, vm.Uid) != "":
+			return text.VolumeShared.With(s.otherUser(v, vm.Uid), v.Name), text.OnlyOwnVolumesMove.With()
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:

@@ -30,7 +30,7 @@ func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, 
 func (s *State) Addresses() *ipam.Index { return &s.addresses }
 
 // Site returns the parts of a state that ranges, addresses and ports must not collide with.
-func Site(s *State) ipam.Site {
+func (s *State) Site() ipam.Site {
 	return ipam.Site{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
 }
 
@@ -48,7 +48,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
-	site := Site(tx.State)
+	site := tx.Site()
 	site.Founder = tx.cmd.GetInit().GetNode()
 	spec, err := ipam.NewNetwork(op.Name, op.Spec, site)
 	if err == nil {
@@ -102,10 +102,10 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
 	rules := ipam.PortRules{Network: s.Network, Node: s.Node, ReachingHosts: Find[*logv1.ClusterNetwork](s, "", catalog.ReachesHosts),
-		IsFloating: func(address string) bool { return FloatingAddress(s, address).GetVerified() }}
+		IsFloating: func(address string) bool { return s.FloatingAddress(address).GetVerified() }}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		err := service.CheckJoin(otherReplicas(s, vm), rules.Lowest, vmspec.ReachesHost)
+		err := service.CheckJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost)
 		if err != nil && s.VM(vm.Name).GetSpec().GetService() != vm.Spec.Service {
 			return &logv1.Response{Error: err}
 		}
@@ -121,7 +121,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 }
 
 // NetworkTable returns the source of the table that all hosts get.
-func NetworkTable(s *State) nettable.Source {
+func (s *State) NetworkTable() nettable.Source {
 	return nettable.Source{
 		Meta: s.meta, DefaultNetwork: s.Network(vmspec.DefaultNetwork).GetSpec(),
 		Records: func(after uint64) iter.Seq[proto.Message] {
@@ -138,7 +138,7 @@ func NetworkTable(s *State) nettable.Source {
 // recordHostNetwork stores a host's report in n, which the caller stores.
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
-	n.Host.Network = nettable.CleanReport(n, report, Site(tx.State))
+	n.Host.Network = nettable.CleanReport(n, report, tx.Site())
 	for _, uid := range nettable.ChangedConflicts(old, n.Host.Network) {
 		if vm := tx.VMByUID(uid); vm != nil { // watchers must see it, although the record has no conflicts
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))

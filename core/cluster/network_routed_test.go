@@ -31,7 +31,7 @@ func (f fixture) changeNetwork(host uint64, change func(*logv1.HostNetwork)) {
 
 // tableSince returns the change of the network table after a revision, or nil.
 func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
-	return NetworkTable(s).Page(&logv1.NetworkCursor{Rows: revision, Removals: revision}, nettable.PageRows).GetTable()
+	return s.NetworkTable().Page(&logv1.NetworkCursor{Rows: revision, Removals: revision}, nettable.PageRows).GetTable()
 }
 
 func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
@@ -242,7 +242,7 @@ func BenchmarkNetworkTable(b *testing.B) {
 			for b.Loop() {
 				size = 0
 				cursor := &logv1.NetworkCursor{Rows: has, Removals: has}
-				for page := NetworkTable(d.State).Page(cursor, nettable.PageRows); page != nil; page = NetworkTable(d.State).Page(page.To, nettable.PageRows) {
+				for page := d.State.NetworkTable().Page(cursor, nettable.PageRows); page != nil; page = d.State.NetworkTable().Page(page.To, nettable.PageRows) {
 					size += len(logv1.Encode(page))
 				}
 			}

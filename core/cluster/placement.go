@@ -70,7 +70,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
 	s.addVolumeNeeds(&n, vm.Spec, vm)
-	n.Only, n.Replicas = vm.Restore.GetNodeId(), replicaPlaces(s, vm)
+	n.Only, n.Replicas = vm.Restore.GetNodeId(), s.replicaPlaces(vm)
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
 		if vm.Runner.NeedsKvm {
@@ -250,7 +250,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	promoteVolumes(tx, vm, id)
+	tx.promoteVolumes(vm, id)
 	node := copyNode(tx.Node(id))
 	vm.Placement = &logv1.Placement{
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
@@ -336,12 +336,12 @@ func (tx *tx) updateLeases() {
 		return true
 	})
 	for _, o := range placed {
-		updateLease(tx, tx.VMByUID(o.uid), o.node)
+		tx.updateLease(tx.VMByUID(o.uid), o.node)
 	}
 }
 
 // updateLease recomputes the target lease of a VM's placement on a host, if there is one.
-func updateLease(tx *tx, vm *logv1.VM, id uint64) {
+func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 	node := tx.Node(id)
 	want, p := tx.leaseFor(vm, node), records.PlacementOn(vm, id)
 	if p == nil || want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
@@ -473,7 +473,7 @@ func (tx *tx) placePending() {
 }
 
 // NeedsPlaceOp reports whether waiting VMs or drains have work left, which a PlaceOp continues.
-func NeedsPlaceOp(s *State) bool { return s.meta.PlaceMore || s.meta.DrainMore && !s.meta.Unsettled }
+func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMore && !s.meta.Unsettled }
 
 // placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.

@@ -35,7 +35,7 @@ func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
 	f.refuse(&logv1.SetHostKeyOp{Key: key}, precondition, text.KeysChanged)
 	key.Encrypted = []byte("new secret")
 	f.accept(&logv1.SetHostKeyOp{Key: key, Replaces: key.PublicKey})
-	wantList(t, HostKeys(f.State))
+	wantList(t, f.State.HostKeys())
 }
 
 func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {

@@ -58,7 +58,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
 	if facts != nil && facts.GetHoldsForks() != old.GetHost().GetFacts().GetHoldsForks() {
 		for _, vm := range tx.placedOn(old.Id) {
-			updateLease(tx, vm, old.Id)
+			tx.updateLease(vm, old.Id)
 		}
 	}
 }
@@ -124,7 +124,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
+	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || tx.copySite().AwaitsWriter(vm))
 	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
 		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision

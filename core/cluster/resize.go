@@ -37,7 +37,7 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 }
 
 // NeedsNoRestart reports whether the newest spec of a VM is in effect, although its guest was started with an earlier one.
-func NeedsNoRestart(s *State, vm *logv1.VM) bool {
+func (s *State) NeedsNoRestart(vm *logv1.VM) bool {
 	g := s.generationBeforeResize(vm)
 	return g != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vmspec.SameGuest(g.Spec, vm.Spec)
 }

@@ -84,7 +84,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		}
 		n.Host.PrepareRevision = tx.index                     // the host's list may be newer than the backup
 		if n.Name == op.Node.GetName() && n.Id != op.NodeId { // the same machine restores the cluster as a new node
-			n.Name = freeName(tx.State, n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
+			n.Name = tx.freeName(n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
 			tx.propagateNodeName(n)
 		}
 		tx.putRecord(nodeKey(n.Id), n)
@@ -94,7 +94,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		a.Nodes = nil
 		tx.putRecord(artifactKey(a.Digest), a)
 	}
-	editReplicated(tx, tx.idx.Replicated.Keys(), (*copies.Edit).StartSearch)
+	tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).StartSearch)
 	tx.resetVMsAfterRestore()
 	defer tx.endSearch() // there may be no host to wait for
 	tx.addEvent("ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
@@ -168,7 +168,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinMember, op.Generation)
 	case op.Node.GetLevel() < tx.meta.Settings.GetLevel():
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, tx.meta.Settings.GetLevel(), op.Node.GetLevel())
-	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && Voting(tx.State).IsFull():
+	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && tx.Voting().IsFull():
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, votes.MaxServers)
 	}
 	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
@@ -180,7 +180,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	n := clone(old)
 	n.Address, n.Level, n.Revision = op.Node.GetAddress(), op.Node.GetLevel(), tx.index
 	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		editVoting(tx).Readmit(n, tx.index)
+		tx.editVoting().Readmit(n, tx.index)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.raiseLevel()

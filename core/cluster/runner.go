@@ -90,7 +90,7 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 // Those of copies.Site.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
-	nodes, want, here := copySite(tx.State).PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
+	nodes, want, here := tx.copySite().PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
 		search := n

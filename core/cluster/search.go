@@ -61,7 +61,7 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 		return nil
 	}
 	for _, r := range op.Volumes {
-		findVolume(tx, n.Id, r)
+		tx.findVolume(n.Id, r)
 	}
 	for _, f := range op.LeftBehind {
 		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && owndisk.WaitsForHost(vm)) {
@@ -97,7 +97,7 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	switch index := f.Incarnation.GetIndex(); {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
 		vm.FailedMigration = max(vm.FailedMigration, index)
-	case !isInBackup(s, vm, f): // a start after the backup has created all disks
+	case !s.isInBackup(vm, f): // a start after the backup has created all disks
 		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Made = d.Made || d.Missing == notFound
 			return d
@@ -106,7 +106,7 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 }
 
 // isInBackup reports whether the backup has the start that has written some files. An earlier search may have adopted it.
-func isInBackup(s *State, vm *logv1.VM, f *logv1.FoundVM) bool {
+func (s *State) isInBackup(vm *logv1.VM, f *logv1.FoundVM) bool {
 	return owndisk.IsKnown(s.meta, f.Incarnation) || records.SameIncarnation(vm.Placement.GetIncarnation(), f.Incarnation)
 }
 
@@ -159,13 +159,13 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 // foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
 // moves without them.
 func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
-	inBackup := isInBackup(tx.State, vm, f)
+	inBackup := tx.isInBackup(vm, f)
 	for _, h := range vm.Volumes {
 		v := tx.VolumeByUID(h.Uid)
 		if h.ReadOnly || v.GetNodeId() == 0 || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {
 			continue
 		}
-		rebindVolume(tx, v, node)
+		tx.rebindVolume(v, node)
 	}
 }
 
@@ -228,7 +228,7 @@ func awaitsAllHosts(vm *logv1.VM) bool {
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
 // only for its own host's report, and for the cluster to settle.
 func (tx *tx) endSearch() {
-	left := !copySite(tx.State).HasAllReports()
+	left := !tx.copySite().HasAllReports()
 	list := slices.DeleteFunc(slices.Collect(Find[*logv1.VM](tx.State, "", catalog.Searching)), func(vm *logv1.VM) bool {
 		return left && (awaitsAllHosts(vm) || tx.meta.Unsettled || tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched())
 	})

@@ -13,22 +13,22 @@ import (
 
 // findVolume applies a volume in the first report of a host after a restore. A volume that VMs keep on a host follows
 // its writer instead (foundVolumes), but is never created again there.
-func findVolume(tx *tx, node uint64, r *logv1.VolumeReport) {
+func (tx *tx) findVolume(node uint64, r *logv1.VolumeReport) {
 	v := tx.VolumeByUID(r.GetUid())
 	if v == nil {
-		findReplacedDisk(tx, r)
+		tx.findReplacedDisk(r)
 		return
 	}
-	e := copySite(tx.State).Edit(v)
+	e := tx.copySite().Edit(v)
 	e.Find(node, r)
-	storeEdit(tx, e)
+	tx.storeEdit(e)
 	switch v = clone(tx.Volume(v.Name)); {
 	case !copies.IsNewerFile(v, node, r):
 	case v.NodeId == node:
 		v.Copy, v.OrderRevision = r.Copy, tx.index
 		tx.putRecord(volumeKey(v.Name), v)
-	case !isOpenByOther(tx.State, v, nil) && !copies.HasRunSince(tx.VolumeUses(v.Uid), r):
-		rebindVolume(tx, v, node)
+	case !tx.isOpenByOther(v, nil) && !copies.HasRunSince(tx.VolumeUses(v.Uid), r):
+		tx.rebindVolume(v, node)
 		v = clone(tx.Volume(v.Name))
 		v.Copy, v.Status = r.Copy, &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true}
 		tx.putRecord(volumeKey(v.Name), v)
@@ -42,9 +42,9 @@ func findVolume(tx *tx, node uint64, r *logv1.VolumeReport) {
 
 // adoptOrphan reports whether it has bound a volume that had no host in the backup to n, which the caller stores. Such a host has
 // joined the old cluster after the backup, so it is a new node.
-func adoptOrphan(tx *tx, n *logv1.Node, r *logv1.VolumeReport) bool {
+func (tx *tx) adoptOrphan(n *logv1.Node, r *logv1.VolumeReport) bool {
 	v := tx.VolumeByUID(r.GetUid())
-	if !isUnboundSinceBackup(tx.State, v) || r.Replication != nil || !copies.IsNewerFile(v, n.Id, r) {
+	if !tx.isUnboundSinceBackup(v) || r.Replication != nil || !copies.IsNewerFile(v, n.Id, r) {
 		return false
 	}
 	v = clone(v)
@@ -55,12 +55,12 @@ func adoptOrphan(tx *tx, n *logv1.Node, r *logv1.VolumeReport) bool {
 	return true
 }
 
-func isUnboundSinceBackup(s *State, v *logv1.ClusterVolume) bool {
+func (s *State) isUnboundSinceBackup(v *logv1.ClusterVolume) bool {
 	return v != nil && v.NodeId == 0 && owndisk.OriginOf(v.Uid).GetGeneration() < s.meta.Generation
 }
 
 // rebindVolume records that a volume is on another host, and moves its reservation.
-func rebindVolume(tx *tx, v *logv1.ClusterVolume, node uint64) {
+func (tx *tx) rebindVolume(v *logv1.ClusterVolume, node uint64) {
 	to := copyNode(tx.Node(node))
 	if copies.On(v, node) != nil { // the copy has become the volume
 		tx.dropCopy(v, to, node)
@@ -80,7 +80,7 @@ func rebindVolume(tx *tx, v *logv1.ClusterVolume, node uint64) {
 
 // findReplacedDisk marks a disk as missing if an unknown volume has its newer data, because the VM got copies after
 // the backup. The new uid makes hosts set older files aside.
-func findReplacedDisk(tx *tx, r *logv1.VolumeReport) {
+func (tx *tx) findReplacedDisk(r *logv1.VolumeReport) {
 	vm := tx.VMByUID(owndisk.OwnerOf(r))
 	old := owndisk.ReplacedBy(vm, r)
 	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies ||
@@ -99,8 +99,8 @@ func findReplacedDisk(tx *tx, r *logv1.VolumeReport) {
 }
 
 // awaitsVolumeSearch reports whether a VM has a volume that had no host in the backup, and may be on a host that has not reported.
-func awaitsVolumeSearch(s *State, vm *logv1.VM) bool {
+func (s *State) awaitsVolumeSearch(vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
-		return isUnboundSinceBackup(s, s.Volume(h.Volume)) && !copySite(s).HasAllReports()
+		return s.isUnboundSinceBackup(s.Volume(h.Volume)) && !s.copySite().HasAllReports()
 	})
 }

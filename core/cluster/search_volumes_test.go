@@ -68,7 +68,7 @@ func TestSearchNoticesVanishedCopyWithoutOrder(t *testing.T) {
 	report := s.reportOf("bee")
 	report.Volumes = s.UnrecordedVolumes(s.id("bee"), &logv1.VolumeInventory{Sequence: 1000})
 	wantEqual(t, len(report.Volumes.GetChanged()), 1)
-	wantEqual(t, observeCopy(copySite(s.State), s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
+	wantEqual(t, observeCopy(s.State.copySite(), s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
 }
 
 func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
@@ -101,7 +101,7 @@ func TestEndOfVolumeSearchRetriesWaitingVMs(t *testing.T) {
 	s.reportVolume("bee", "store", fields{"Replication": &logv1.ReplicationReport{Label: &logv1.CopyLabel{Partial: true}, Key: make([]byte, 32)}})
 	s.reportVolume("ant", "store")
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": true})
-	s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+	s.apply(s.State.DueRepairs(s.meta.LoggedTime))
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": false})
 	wantEqual(t, s.meta.PlaceMore, true)
 }

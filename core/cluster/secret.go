@@ -12,12 +12,12 @@ import (
 )
 
 // Secret returns the secret with a name, or nil.
-func Secret(s *State, name string) *logv1.Secret {
+func (s *State) Secret(name string) *logv1.Secret {
 	return getRecord[*logv1.Secret](s, secretPrefix+name)
 }
 
 // Secrets returns all secrets, sorted by name.
-func Secrets(s *State) (list []*logv1.Secret) {
+func (s *State) Secrets() (list []*logv1.Secret) {
 	ascendRecords(s, secretPrefix, "", func(r *logv1.Secret) bool {
 		list = append(list, r)
 		return true
@@ -26,22 +26,22 @@ func Secrets(s *State) (list []*logv1.Secret) {
 }
 
 // SecretSite returns the queries about the use of secrets.
-func SecretSite(s *State) secrets.Site {
-	secret := func(name string) *logv1.Secret { return Secret(s, name) }
+func (s *State) SecretSite() secrets.Site {
+	secret := func(name string) *logv1.Secret { return s.Secret(name) }
 	return secrets.Site{Secret: secret, VM: s.VM, Mounting: s.usage.OfSecret, History: s.History, Fallback: s.fallbackGeneration}
 }
 
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
-func MayReadSecret(s *State, node uint64, vmUID, name string) bool {
+func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 	vm := s.VMByUID(vmUID)
 	if mutant.On("TargetGetsNoSecret") && vm.GetPlacement().GetNodeId() != node {
 		return false
 	}
-	return (RunsOn(vm, node) || mutant.On("AnyHostGetsSecret")) && s.Member(s.Node(node).GetKey()) != nil && SecretSite(s).IsFor(vm, name)
+	return (RunsOn(vm, node) || mutant.On("AnyHostGetsSecret")) && s.Member(s.Node(node).GetKey()) != nil && s.SecretSite().IsFor(vm, name)
 }
 
-func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {
-	site, old := SecretSite(tx.State), Secret(tx.State, op.GetName())
+func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
+	site, old := tx.SecretSite(), tx.Secret(op.GetName())
 	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -60,20 +60,20 @@ func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {
 	return secrets.Response(next)
 }
 
-func resealSecret(tx *tx, op *logv1.ResealSecretOp) *logv1.Response {
+func (tx *tx) resealSecret(op *logv1.ResealSecretOp) *logv1.Response {
 	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if next := SecretSite(tx.State).Reseal(op); next != nil {
+	if next := tx.SecretSite().Reseal(op); next != nil {
 		next.Revision = tx.index
 		tx.putRecord(secretPrefix+op.Name, next)
 	}
 	return nil
 }
 
-func deleteSecret(tx *tx, name string) *logv1.Response {
-	old := Secret(tx.State, name)
-	if err := SecretSite(tx.State).CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
+func (tx *tx) deleteSecret(name string) *logv1.Response {
+	old := tx.Secret(name)
+	if err := tx.SecretSite().CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	tx.deleteRecord(secretPrefix + name)

@@ -10,7 +10,7 @@ import (
 )
 
 // otherReplicas returns the other VMs of a VM's service, as Shown does.
-func otherReplicas(s *State, vm *logv1.VM) (list []*logv1.VM) {
+func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
 	for _, name := range s.addresses.Replicas(vm.Spec.GetService()) {
 		if name != vm.Name {
 			list = append(list, s.Shown(s.VM(name)))
@@ -19,13 +19,13 @@ func otherReplicas(s *State, vm *logv1.VM) (list []*logv1.VM) {
 	return list
 }
 
-func replicaPlaces(s *State, vm *logv1.VM) []schedule.Replica {
-	return service.Places(otherReplicas(s, vm), func(id uint64) map[string]string { return candidate.Labels(s.Node(id)) })
+func (s *State) replicaPlaces(vm *logv1.VM) []schedule.Replica {
+	return service.Places(s.otherReplicas(vm), func(id uint64) map[string]string { return candidate.Labels(s.Node(id)) })
 }
 
 // prepareLeave reports whether a drain may now stop a VM that is to run on another host.
-func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
-	relief := service.ReliefFor(vm, otherReplicas(tx.State, vm))
+func (tx *tx) prepareLeave(vm *logv1.VM, r *room) bool {
+	relief := service.ReliefFor(vm, tx.otherReplicas(vm))
 	if relief.Await != "" {
 		return false
 	}
@@ -48,7 +48,7 @@ func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
 }
 
 // deleteStandIns deletes the stand-ins that are no longer needed.
-func deleteStandIns(tx *tx) {
+func (tx *tx) deleteStandIns() {
 	for _, name := range tx.addresses.StandIns() {
 		if of := tx.One(tx.VM(name).StandInFor); !service.NeedsStandIn(tx.VM(name), of.VM, of.Node) {
 			tx.deleteVM(&logv1.DeleteVMOp{Name: name})

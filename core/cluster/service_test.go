@@ -166,7 +166,7 @@ func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
 	s.observe("web-1", asServing)
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	tx := s.lastTx()
-	touchDrains(tx, s.VM("web-2"))
+	tx.touchDrains(s.VM("web-2"))
 	wantEqual(t, tx.meta.DrainMore, true)
 }
 

@@ -156,7 +156,7 @@ func (tx *tx) removeItem(session uint64, i *logv1.SessionItem) bool {
 		p := tx.Snapshot(i.Snapshot)
 		return p.GetUid() != i.Uid || tx.deleteSnapshot(&logv1.DeleteSnapshotOp{Name: i.Snapshot}).Error == nil
 	case i.Volume != "":
-		if v := tx.VolumeByUID(i.Uid); v != nil && !v.Deleting && otherUser(tx.State, v, "") == "" {
+		if v := tx.VolumeByUID(i.Uid); v != nil && !v.Deleting && tx.otherUser(v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}
 	}

@@ -38,7 +38,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		tx.retryPending()
 	}
 	if next.CatchUpMib != old.CatchUpMib {
-		editReplicated(tx, tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
+		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
 	tx.addEvent("SettingsChanged", "", "", policy.DescribeChanges(old, next))
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {

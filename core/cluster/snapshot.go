@@ -122,7 +122,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 }
 
 // AllRecords yields each record with its key, in the order of the keys. The records are read-only.
-func AllRecords(s *State) iter.Seq2[string, proto.Message] {
+func (s *State) AllRecords() iter.Seq2[string, proto.Message] {
 	return func(yield func(string, proto.Message) bool) {
 		s.records.Scan(func(key string, r record) bool { return yield(key, r.msg) })
 	}

@@ -39,13 +39,13 @@ func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
 }
 
 // mustAbandon reports whether the order to abandon a VM is due. The VM may be nil.
-func mustAbandon(s *State, vm *logv1.VM) bool {
+func (s *State) mustAbandon(vm *logv1.VM) bool {
 	p := vm.GetPlacement()
 	if p == nil || p.Abandoned || p.UnlessRun || vm.Deleting || copies.Anchor(vm) != 0 {
 		return false
 	}
 	// Only a fence releases a VM from a host that does not respond.
-	return !isUnresponsive(s.Node(p.NodeId)) && copySite(s).MustAbandon(vm)
+	return !isUnresponsive(s.Node(p.NodeId)) && s.copySite().MustAbandon(vm)
 }
 
 // abandon orders the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.

@@ -58,10 +58,10 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 			if c.waits != "" {
 				wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
 				wantEqual(t, strings.Contains(s.explain(), c.waits), true)
-				wantEqual(t, DueRepairs(s.State, s.meta.LoggedTime) == nil, true)
+				wantEqual(t, s.State.DueRepairs(s.meta.LoggedTime) == nil, true)
 
 				s.reportFrom(s.bee, &logv1.HostReportOp{Facts: goodFacts})
-				s.apply(DueRepairs(s.State, s.meta.LoggedTime))
+				s.apply(s.State.DueRepairs(s.meta.LoggedTime))
 			}
 			wantFields(t, s.wantAssigned("db"), fields{"Remove": true, "Abandon": true})
 			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant})

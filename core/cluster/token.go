@@ -38,7 +38,7 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 }
 
 // exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
-func exposeKeys(tx *tx, n *logv1.Node) {
+func (tx *tx) exposeKeys(n *logv1.Node) {
 	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
 	if mutant.On("EvictionKeepsTokens") {
 		return
@@ -106,7 +106,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		Deadline: tx.meta.LoggedTime + lifetime, ExpireTime: tx.timeBefore(-int64(lifetime)),
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
-		t.NodeRole = Voting(tx.State).InvitedRole(op.NodeRole)
+		t.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
 	} else {
 		t.Name, t.Role = op.Name, op.Role
 	}

@@ -53,21 +53,21 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	case *logv1.VMSnapshot:
 		m.Revision = tx.meta.GetApplied()
 	case *logv1.Meta, *logv1.Event, *logv1.DedupeRecord: // each request stores them, and no other record depends on them
-		storeRecord(tx, key, m)
+		tx.storeRecord(key, m)
 		return
 	}
-	touchCopies(tx, m)
+	tx.touchCopies(m)
 	old := getRecord[proto.Message](tx.State, key)
-	touchDrains(tx, old)
-	touchDrains(tx, m)
+	tx.touchDrains(old)
+	tx.touchDrains(m)
 	tx.holdersChanged = tx.holdersChanged || floating.Affects(old, m)
 	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
-	storeRecord(tx, key, m)
+	tx.storeRecord(key, m)
 }
 
-func storeRecord(tx *tx, key string, m proto.Message) {
+func (tx *tx) storeRecord(key string, m proto.Message) {
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
 	r := record{msg: m}
 	if tx.hashing {
@@ -85,7 +85,7 @@ func (tx *tx) deleteRecord(key string) {
 	if !ok {
 		return
 	}
-	touchDrains(tx, old.msg)
+	tx.touchDrains(old.msg)
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
 	tx.reindexRecord(key, old.msg, nil)

@@ -172,7 +172,7 @@ type change struct {
 // identical spec creates no generation, unless c.fresh is set.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
 	spec, err := vmspec.WithOwnMounts(next.Spec, old, tx.Volume)
-	if err = cmp.Or(err, SecretSite(tx.State).CheckSpec(next.Spec)); err != nil {
+	if err = cmp.Or(err, tx.SecretSite().CheckSpec(next.Spec)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
@@ -221,18 +221,18 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	}
 	copies.DateHolds(vm.Volumes, old)
 	if vm.Run && !records.HasFinished(vm) { // the new policy may restart a VM that has finished
-		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
+		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
 	}
-	edits, own, resp := planVolumeCopies(tx, vm, old)
+	edits, own, resp := tx.planVolumeCopies(vm, old)
 	if resp != nil {
 		return resp
 	}
 	if tx.recordDisks(vm); c.validateOnly {
 		return vmResponse(vm)
 	}
-	storeVolumeCopies(tx, vm, edits, append(c.volumes, own...))
+	tx.storeVolumeCopies(vm, edits, append(c.volumes, own...))
 	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.setHistory(vm.Name, records.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
 	tx.addReferences(records.InputArtifacts(old.Spec, old.Pins), -1)
@@ -246,9 +246,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		}
 		return vmResponse(vm)
 	}
-	vm.Placement.DiskMib -= min(convertedMiB(tx.State, old, vm.Spec), vm.Placement.DiskMib)
+	vm.Placement.DiskMib -= min(tx.convertedMiB(old, vm.Spec), vm.Placement.DiskMib)
 	tx.resizePlacement(vm, clone(vm.Placement))
-	n := reaccount(tx.State, vm)
+	n := tx.reaccount(vm)
 	tx.bindVolumes(vm, n)
 	tx.setTargetLease(vm, vm.Placement, n)
 	tx.choosePrebuildHosts(vm)

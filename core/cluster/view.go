@@ -117,7 +117,7 @@ func Find[M proto.Message](s *State, after string, terms ...catalog.Term) iter.S
 }
 
 // NodesAfter yields the nodes with a higher id than the given one, by ascending id.
-func NodesAfter(s *State, id uint64) iter.Seq[*logv1.Node] {
+func (s *State) NodesAfter(id uint64) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) { ascendRecords(s, nodePrefix, sortKey(id), yield) }
 }
 

@@ -36,7 +36,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	if err := SecretSite(tx.State).CheckSpec(op.Spec); err != nil {
+	if err := tx.SecretSite().CheckSpec(op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	spec, resp := tx.resolveContainer(op.Spec, nil)
@@ -69,14 +69,14 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return resp
 	}
 	if from == nil && op.TakeOver == nil {
-		vm.Spec.Copies = defaultCopies(tx.State, vm.Spec)
+		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
 	}
 	spec, err := vmspec.WithOwnMounts(vm.Spec, vm, tx.Volume)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
 	vm.Spec = spec
-	edits, own, resp := planVolumeCopies(tx, vm, nil)
+	edits, own, resp := tx.planVolumeCopies(vm, nil)
 	if resp != nil {
 		return resp
 	}
@@ -91,7 +91,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if op.ValidateOnly && !mutant.On("DryRunCreates") {
 		return vmResponse(vm)
 	}
-	storeVolumeCopies(tx, vm, edits, append(volumes, own...))
+	tx.storeVolumeCopies(vm, edits, append(volumes, own...))
 	tx.subjectVM = vm
 	vm.Pins = tx.pinsFor(vm.Spec)
 	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
@@ -238,7 +238,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	if op.Run {
-		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
+		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
 		if resp := tx.renewDisks(vm, op.NewDisks); resp != nil {
@@ -277,7 +277,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	switch {
 	case vm.Placement != nil:
-		tx.putAssignment(vm, reaccount(tx.State, vm))
+		tx.putAssignment(vm, tx.reaccount(vm))
 		tx.retryDrains()
 	case op.Run:
 		tx.placeVM(vm)

@@ -434,7 +434,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}
 	vm = copyVM(vm)
-	if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
+	if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	vm.Run = true
@@ -444,7 +444,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	if records.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
-	node := reaccount(tx.State, vm)
+	node := tx.reaccount(vm)
 	tx.failPendingSnapshots(node, vm)
 	tx.putAssignment(vm, node)
 	tx.addEvent("RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))

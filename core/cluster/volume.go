@@ -100,7 +100,7 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	}
 	v := tx.newVolume(op.Name, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), clone(op.Spec))
 	if v.Written = op.Written; v.Spec.Copies > 1 {
-		if resp := checkCopyCount(tx.State, v.Spec.Copies); resp != nil {
+		if resp := tx.checkCopyCount(v.Spec.Copies); resp != nil {
 			return resp
 		}
 		v.Replication, v.Spec.Format = &logv1.Replication{}, logv1.VolumeFormat_VOLUME_FORMAT_RAW
@@ -178,7 +178,7 @@ func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
-	v, resp := changeableVolume(tx.State, op.Name)
+	v, resp := tx.changeableVolume(op.Name)
 	switch {
 	case resp != nil:
 		return resp
@@ -194,12 +194,12 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	e := copySite(tx.State).Edit(v)
-	if resp := growCopies(tx.State, e, op.SizeMib); resp != nil {
+	e := tx.copySite().Edit(v)
+	if resp := tx.growCopies(e, op.SizeMib); resp != nil {
 		return resp
 	}
 	next := e.Volume
-	storeEdit(tx, e)
+	tx.storeEdit(e)
 	tx.notifyVolumeUsers(next)
 	tx.addEvent("VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
 	return volumeResponse(next)
@@ -226,7 +226,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	if v.Deleting {
 		return volumeResponse(v)
 	}
-	if by := otherUser(tx.State, v, ""); by != "" {
+	if by := tx.otherUser(v, ""); by != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, by, v.Name)
 	}
 	return volumeResponse(tx.startVolumeDeletion(v))
@@ -270,12 +270,12 @@ func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
 }
 
 // otherUser describes a VM other than uid that holds a volume, or returns "".
-func otherUser(s *State, v *logv1.ClusterVolume, uid string) string {
-	return describeUser(s, v.Uid, func(vm *logv1.VM, _ bool) bool { return vm.Uid != uid })
+func (s *State) otherUser(v *logv1.ClusterVolume, uid string) string {
+	return s.describeUser(v.Uid, func(vm *logv1.VM, _ bool) bool { return vm.Uid != uid })
 }
 
 // describeUser describes the first VM that holds a volume and matches, or returns "".
-func describeUser(s *State, volumeUID string, matches func(vm *logv1.VM, readOnly bool) bool) string {
+func (s *State) describeUser(volumeUID string, matches func(vm *logv1.VM, readOnly bool) bool) string {
 	for vm, readOnly := range s.VolumeUses(volumeUID) {
 		if matches(vm, readOnly) {
 			return describe.VolumeUser(vm, volumeUID)
@@ -297,7 +297,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		switch {
 		case m.Own:
-			list = append(list, &logv1.VolumeHold{Volume: m.Volume, Uid: cmp.Or(v.GetUid(), ownVolumeUID(s, m.Disk))})
+			list = append(list, &logv1.VolumeHold{Volume: m.Volume, Uid: cmp.Or(v.GetUid(), s.ownVolumeUID(m.Disk))})
 			continue
 		case v == nil:
 			return refuseField(field, text.SpecVolumeNotFound, m.Volume)
@@ -305,8 +305,8 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 			return refuseField(field, text.VolumeDeleting, v.Name)
 		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
-		case blockingUser(s, v.Uid, vm, m.ReadOnly) != "":
-			return refuseField(field, text.VolumeWritten, blockingUser(s, v.Uid, vm, m.ReadOnly), v.Name)
+		case s.blockingUser(v.Uid, vm, m.ReadOnly) != "":
+			return refuseField(field, text.VolumeWritten, s.blockingUser(v.Uid, vm, m.ReadOnly), v.Name)
 		case first != nil && !mutant.On("VolumesOnTwoHosts") && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
@@ -355,13 +355,13 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 		switch {
 		case v == nil:
 			mib += reserve.SparseMiB(layers.NewVolumeMiB(spec, m), s.layerOvercommit())
-			mib += reserve.SparseMiB(vmspec.SizeOfOwn(spec, m), ownOvercommit(s, spec, m)) // holdVolumes refuses other mounts
+			mib += reserve.SparseMiB(vmspec.SizeOfOwn(spec, m), s.ownOvercommit(spec, m)) // holdVolumes refuses other mounts
 			continue
 		case v.NodeId == 0:
 			mib += reserve.VolumeMiB(v)
-		case v.Replication != nil && moving != nil && !isOpenByOther(s, v, moving):
+		case v.Replication != nil && moving != nil && !s.isOpenByOther(v, moving):
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
-			copy(local.Copies[:], copySite(s).Startable(v))
+			copy(local.Copies[:], s.copySite().Startable(v))
 			n.Local = append(n.Local, local)
 		case !mutant.On("PlacedAwayFromVolume"):
 			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
@@ -379,10 +379,10 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 
 // isOpenByOther reports whether a VM other than vm, which may be nil, holds a volume on a host.
 // A VM that has lost its host takes a replicated volume from idle ones. Any unplaced VM does so from those that the volume has left.
-func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) bool {
+func (s *State) isOpenByOther(v *logv1.ClusterVolume, vm *logv1.VM) bool {
 	for other := range s.VolumeUses(v.Uid) {
 		takes := vm != nil && vm.Placement == nil && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
-		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && copySite(s).IsIdle(other)) {
+		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && s.copySite().IsIdle(other)) {
 			return true
 		}
 	}
@@ -394,9 +394,9 @@ func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) bool {
 func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeConfig) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := s.Volume(m.Volume); v != nil {
-			o := volumeOrder(s, v)
+			o := s.volumeOrder(v)
 			if c := copies.On(v, node); c != nil {
-				o = copyOrder(s, v, c)
+				o = s.copyOrder(v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
 			if d := owndisk.Find(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
@@ -408,10 +408,10 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 	return list
 }
 
-func volumeOrder(s *State, v *logv1.ClusterVolume) *logv1.VolumeOrder {
+func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
-		Remove: v.Deleting, Written: v.Written && !mutant.On("UploadNotAwaited"), Copy: v.Copy, Replication: replicationOrder(s, v, v.NodeId),
+		Remove: v.Deleting, Written: v.Written && !mutant.On("UploadNotAwaited"), Copy: v.Copy, Replication: s.replicationOrder(v, v.NodeId),
 		Made: v.Status.GetMade() && !mutant.On("LostVolumeCreated") || v.Replication.GetSearching(),
 	}
 }
@@ -419,12 +419,12 @@ func volumeOrder(s *State, v *logv1.ClusterVolume) *logv1.VolumeOrder {
 // VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
 func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.VolumeOrder) {
 	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
-		list = append(list, volumeOrder(s, v))
+		list = append(list, s.volumeOrder(v))
 		return true
 	})
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
 		if !isLeftBehind(c) { // a copy left behind needs no order until it is removed
-			list = append(list, copyOrder(s, v, c))
+			list = append(list, s.copyOrder(v, c))
 		}
 		return true
 	})
@@ -458,7 +458,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	if inv == nil || h == nil || inv.Sequence <= h.VolumeSequence {
 		return nil
 	}
-	site := copySite(s)
+	site := s.copySite()
 	site.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
 	seen := map[string]bool{}
@@ -565,7 +565,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		return
 	}
 	n.Host.VolumeSequence = news.Sequence
-	site := copySite(tx.State)
+	site := tx.copySite()
 	site.WallTime = tx.wallTime()
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
@@ -575,7 +575,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		}
 		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)
 		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
-			storeEdit(tx, e)
+			tx.storeEdit(e)
 			old = e.Volume
 		}
 		if isStale || old.NodeId != n.Id {
@@ -598,7 +598,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		}
 		hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
 		if hasGoneBack && v.Replication != nil {
-			writer, _ := usersOf(tx.State, v)
+			writer, _ := tx.usersOf(v)
 			tx.addEvent("CopyOutdated", writer.GetName(), n.Name, text.CopyOutdated.With(v.Name, n.Name))
 		}
 		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
@@ -626,7 +626,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		}
 		tx.loseVolume(v, text.HostLacksIt.With(n.Name))
 	}
-	n.Host.OrphanVolumes = slices.DeleteFunc(slices.Clone(news.Orphans), func(r *logv1.VolumeReport) bool { return adoptOrphan(tx, n, r) })
+	n.Host.OrphanVolumes = slices.DeleteFunc(slices.Clone(news.Orphans), func(r *logv1.VolumeReport) bool { return tx.adoptOrphan(n, r) })
 	if len(made) == 0 {
 		return
 	}
@@ -672,14 +672,14 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 // delete_after_end, the volumes of its image are deleted. Read-only volumes, and others that an
 // update has detached, are always kept.
 func (tx *tx) freeVolumes(vm *logv1.VM) {
-	for _, h := range append(ownHolds(tx.State, vm), vm.Volumes...) {
+	for _, h := range append(tx.ownHolds(vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
 		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) && !mutant.On("VolumeDeletedWithVM") {
 			continue
 		}
 		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {
 			tx.leftVolumes = append(tx.leftVolumes, v.Name)
-		} else if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && otherUser(tx.State, v, "") == "" {
+		} else if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.otherUser(v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}
 	}

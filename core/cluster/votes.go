@@ -9,42 +9,42 @@ import (
 )
 
 // Voting returns the servers of a state, for the queries of package votes.
-func Voting(s *State) votes.Group {
+func (s *State) Voting() votes.Group {
 	return votes.Group{Meta: s.meta, Servers: slices.Collect(s.Servers)}
 }
 
 // editVoting returns the servers for an entry that changes one of them.
-func editVoting(tx *tx) votes.Group {
-	g := Voting(tx.State)
+func (tx *tx) editVoting() votes.Group {
+	g := tx.Voting()
 	g.Tokens = tx.Tokens()
 	return g
 }
 
 // putServer stores a server with the event of its change.
-func putServer(tx *tx, n *logv1.Node, e votes.Event) {
+func (tx *tx) putServer(n *logv1.Node, e votes.Event) {
 	if tx.putRecord(nodeKey(n.Id), n); e.Type != "" {
 		tx.addEvent(e.Type, "", n.Name, e.Message)
 	}
 }
 
-func setVote(tx *tx, op *logv1.SetVoteOp) *logv1.Response {
+func (tx *tx) setVote(op *logv1.SetVoteOp) *logv1.Response {
 	old := tx.NodeByName(op.GetName())
 	if old == nil {
 		return noNode(op.GetName())
 	}
 	n := copyNode(old)
-	e, err := editVoting(tx).SetVote(n, op.Vote, tx.index)
+	e, err := tx.editVoting().SetVote(n, op.Vote, tx.index)
 	switch {
 	case err != nil:
 		return &logv1.Response{Error: err}
 	case e.Type == "":
 		return nodeResponse(old)
 	}
-	putServer(tx, n, e)
+	tx.putServer(n, e)
 	return nodeResponse(n)
 }
 
-func setAbsence(tx *tx, op *logv1.AbsenceOp) {
+func (tx *tx) setAbsence(op *logv1.AbsenceOp) {
 	old := tx.Node(op.GetNodeId())
 	if !IsServer(old) || op.Absent == (old.Absence != nil) {
 		return
@@ -54,5 +54,5 @@ func setAbsence(tx *tx, op *logv1.AbsenceOp) {
 		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(votes.Silence(tx.meta.Settings))}
 		e = votes.Event{Type: "ServerAbsent", Message: text.ServerAbsent.With()}
 	}
-	putServer(tx, n, e)
+	tx.putServer(n, e)
 }

@@ -39,14 +39,14 @@ func (s scene) markAbsent(name string, absent bool) {
 func (s scene) changeVotes(afterMs uint64) bool {
 	responds := func(id uint64) bool { return s.Node(id).Absence == nil }
 	now := s.Meta().LoggedTime + afterMs*1e6
-	id, to := Voting(s.State).Next(votes.Leader{
+	id, to := s.State.Voting().Next(votes.Leader{
 		ID: s.Meta().Voters[0], Now: now, HasCaughtUp: responds,
 		HasQuorumWithout: func(_, _ uint64) bool { return true }, IsSilent: func(id uint64) bool { return !responds(id) },
 	})
 	if id == 0 {
 		return false
 	}
-	wantEqual(s.t, Voting(s.State).Allows(id, to, now), true)
+	wantEqual(s.t, s.State.Voting().Allows(id, to, now), true)
 	lists := map[votes.Place][]uint64{}
 	for place, list := range map[votes.Place][]uint64{votes.Voter: s.Meta().Voters, votes.Learner: s.Meta().Learners} {
 		lists[place] = slices.DeleteFunc(slices.Clone(list), func(other uint64) bool { return other == id })
@@ -73,7 +73,7 @@ func (s scene) wantVoters(want ...string) {
 
 func (s scene) wantExplained(name string, t *text.Template, args ...any) {
 	s.t.Helper()
-	wantEqual(s.t, Voting(s.State).Explain(s.NodeByName(name)), t.With(append([]any{name}, args...)...))
+	wantEqual(s.t, s.State.Voting().Explain(s.NodeByName(name)), t.With(append([]any{name}, args...)...))
 }
 
 func TestReplacementStandsByUntilTheVoterIsRemoved(t *testing.T) {

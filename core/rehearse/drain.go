@@ -26,7 +26,7 @@ func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 	for _, n := range nodes {
 		r.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: n.Name}}})
 	}
-	for cluster.NeedsPlaceOp(r.state) {
+	for r.state.NeedsPlaceOp() {
 		r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	}
 	// The writer of a volume is replaced only when its VM has left. A fence moves the VM without reports of the hosts.

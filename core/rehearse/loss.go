@@ -177,7 +177,7 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
 			continue
 		}
-		for now := op.WaitedNs; cluster.NeedsPlaceOp(r.state); now += placeInterval {
+		for now := op.WaitedNs; r.state.NeedsPlaceOp(); now += placeInterval {
 			r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 			delays[r.state.Revision()] = now
 		}
@@ -327,12 +327,12 @@ func (l *Loss) followVolumes() {
 }
 
 func (l *Loss) followAddresses() {
-	for _, was := range cluster.FloatingAddresses(l.before) {
+	for _, was := range l.before.FloatingAddresses() {
 		if !l.isLost[was.NodeId] {
 			continue
 		}
 		a := Address{Address: was.Address}
-		if id := cluster.FloatingAddress(l.after, was.Address).NodeId; l.remains(id) {
+		if id := l.after.FloatingAddress(was.Address).NodeId; l.remains(id) {
 			a.To = l.after.Node(id).Name
 		}
 		l.Addresses = append(l.Addresses, a)

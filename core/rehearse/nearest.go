@@ -3,7 +3,6 @@ package rehearse
 import (
 	"cmp"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/schedule"
 )
 
@@ -11,7 +10,7 @@ import (
 // Among equal hosts, it is the one with the most free resources. The cost grows with the number of hosts.
 func (l *Loss) NearestHost(vm string) (name string, obstacles []schedule.Obstacle) {
 	free := func(list []schedule.Obstacle) uint64 { return list[0].Free }
-	for n, list := range cluster.Obstacles(l.after, l.after.VM(vm)) {
+	for n, list := range l.after.Obstacles(l.after.VM(vm)) {
 		if l.remains(n.Id) && len(list) > 0 && (name == "" || cmp.Or(len(list)-len(obstacles), cmp.Compare(free(obstacles), free(list))) < 0) {
 			name, obstacles = n.Name, list
 		}

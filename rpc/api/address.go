@@ -54,7 +54,7 @@ func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddres
 	if err != nil {
 		return nil, err
 	}
-	f := cluster.FloatingAddress(view, address)
+	f := view.FloatingAddress(address)
 	if f == nil {
 		return nil, backend.NotFound(text.FloatingNotFound, address)
 	}
@@ -67,7 +67,7 @@ func (s addressService) ListAddresses(ctx context.Context, req *blixardv1.ListAd
 		return nil, err
 	}
 	resp := &blixardv1.ListAddressesResponse{Revision: view.Revision()}
-	for _, f := range cluster.FloatingAddresses(view) {
+	for _, f := range view.FloatingAddresses() {
 		resp.Addresses = append(resp.Addresses, addressIn(view, f))
 	}
 	return resp, nil

@@ -36,10 +36,10 @@ func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.Repl
 	if err != nil {
 		return nil, err
 	}
-	for _, secret := range cluster.Secrets(view) {
+	for _, secret := range view.Secrets() {
 		out.ExposedSecrets = append(out.ExposedSecrets, secret.Name)
 	}
-	for _, k := range cluster.HostKeys(view) {
+	for _, k := range view.HostKeys() {
 		out.ExposedHostKeys = append(out.ExposedHostKeys, k.Vm)
 	}
 	return out, nil
@@ -56,8 +56,8 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	}
 	record := view.Authority()
 	resealed := len(record.Evictions) == 0 ||
-		!slices.ContainsFunc(cluster.Secrets(view), func(s *logv1.Secret) bool { return rekey.IsRetired(record, s.Encrypted) }) &&
-			!slices.ContainsFunc(cluster.HostKeys(view), func(k *logv1.HostKey) bool { return rekey.IsRetired(record, k.Encrypted) })
+		!slices.ContainsFunc(view.Secrets(), func(s *logv1.Secret) bool { return rekey.IsRetired(record, s.Encrypted) }) &&
+			!slices.ContainsFunc(view.HostKeys(), func(k *logv1.HostKey) bool { return rekey.IsRetired(record, k.Encrypted) })
 	for i, e := range record.Evictions {
 		out.Evictions = append(out.Evictions, &blixardv1.Eviction{Name: e.Name, Complete: e.KeysReplaced && (resealed || i+1 < len(record.Evictions))})
 	}

@@ -50,14 +50,14 @@ func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSe
 	}
 	view := s.localState(ctx)
 	// The hash of a request does not cover the value, so this may be the answer to an earlier request with the same id.
-	if now := cluster.Secret(view, req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, req.Spec.Value) {
+	if now := view.Secret(req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, req.Spec.Value) {
 		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "", text.RequestIDReused))
 	}
 	return secretIn(view, resp.GetSecret()), nil
 }
 
 func secretIn(view *cluster.State, r *logv1.Secret) *blixardv1.Secret {
-	return resource.Secret(r, cluster.SecretSite(view).Users(r.Name))
+	return resource.Secret(r, view.SecretSite().Users(r.Name))
 }
 
 func (s secretService) GetSecret(ctx context.Context, req *blixardv1.GetSecretRequest) (*blixardv1.Secret, error) {

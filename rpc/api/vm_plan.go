@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -51,7 +50,7 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		if o.Refusal != nil {
 			outcome.Refusal = publicRefusal(o.Refusal)
 		} else if secret := change.GetCreateSecret(); secret != nil {
-			old := cluster.Secret(view, secret.Name)
+			old := view.Secret(secret.Name)
 			outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, cmd.GetPutSecret().Encrypted)
 		}
 		out.Outcomes = append(out.Outcomes, outcome)

@@ -106,13 +106,13 @@ type sealed struct {
 }
 
 func sealedRecords(view *cluster.State) (list []sealed) {
-	for _, h := range cluster.HostKeys(view) {
+	for _, h := range view.HostKeys() {
 		list = append(list, sealed{h.Vm, h.Encrypted, func(encrypted []byte) *logv1.Command {
 			key := &logv1.HostKey{Vm: h.Vm, PublicKey: h.PublicKey, AgeRecipient: h.AgeRecipient, Encrypted: encrypted}
 			return &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{Key: key, Replaces: h.PublicKey}}}
 		}})
 	}
-	for _, s := range cluster.Secrets(view) {
+	for _, s := range view.Secrets() {
 		list = append(list, sealed{hostkey.SecretLabel(s.Name), s.Encrypted, func(encrypted []byte) *logv1.Command {
 			op := &logv1.ResealSecretOp{Name: s.Name, Encrypted: encrypted, Replaces: s.Encrypted}
 			return &logv1.Command{Op: &logv1.Command_ResealSecret{ResealSecret: op}}

@@ -27,7 +27,7 @@ func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byt
 	if err := k.replicateKeyring(ctx, view); err != nil {
 		return nil, err
 	}
-	if old := cluster.Secret(view, name); old != nil && !rekey.IsRetired(view.Authority(), old.Encrypted) {
+	if old := view.Secret(name); old != nil && !rekey.IsRetired(view.Authority(), old.Encrypted) {
 		if was, err := k.keyring.Open(hostkey.SecretLabel(name), old.Encrypted); err == nil && bytes.Equal(was, value) {
 			return old.Encrypted, nil
 		}
@@ -55,8 +55,8 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 	if err != nil {
 		return nil, err
 	}
-	record := cluster.Secret(view, name)
-	if record == nil || !cluster.MayReadSecret(view, node, uid, name) {
+	record := view.Secret(name)
+	if record == nil || !view.MayReadSecret(node, uid, name) {
 		return nil, apierr.PermissionDenied(secretcache.ErrDenied.Error(), "")
 	}
 	value, err := k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
@@ -123,12 +123,12 @@ func askServers(ctx context.Context, servers []*logv1.Node, ask func(context.Con
 
 // CountUnreadable returns how many secrets and SSH host keys of a state this server's keyring can't decrypt.
 func (k *Keys) CountUnreadable(view *cluster.State) (secrets, hostKeys int) {
-	for _, s := range cluster.Secrets(view) {
+	for _, s := range view.Secrets() {
 		if _, err := k.keyring.Open(hostkey.SecretLabel(s.Name), s.Encrypted); err != nil {
 			secrets++
 		}
 	}
-	for _, key := range cluster.HostKeys(view) {
+	for _, key := range view.HostKeys() {
 		if _, err := k.keyring.Decrypt(key.Vm, key.Encrypted); err != nil {
 			hostKeys++
 		}

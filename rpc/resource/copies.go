@@ -155,10 +155,10 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	name := func(id uint64) string { return view.Node(id).GetName() }
 	out := VM(vm, name)
 	st := out.Status
-	if cluster.NeedsNoRestart(view, vm) {
+	if view.NeedsNoRestart(vm) {
 		st.Generation = vm.SpecGeneration
 	}
-	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), cluster.HostLossRisk(view, vm) == ""
+	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), view.HostLossRisk(vm) == ""
 	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
 		v := view.VolumeByUID(held.Uid)
 		held.Replication = Replication(view, v)
@@ -217,7 +217,7 @@ func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCop
 		if r == nil || v.Deleting {
 			return true
 		}
-		isMoving := !n.Drain.Done && r.RestartVm == "" && (copies.Site{Node: view.Node}.IsBeingCopied(v) || cluster.NeedsPlaceOp(view))
+		isMoving := !n.Drain.Done && r.RestartVm == "" && (copies.Site{Node: view.Node}.IsBeingCopied(v) || view.NeedsPlaceOp())
 		c := &blixardv1.DrainCopy{Volume: v.Name, Node: n.Name, Moving: isMoving}
 		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
 			c.Target, c.Percent = r.Copies[i].Node, r.Copies[i].Percent

@@ -20,7 +20,7 @@ func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
 		network = n.Name
 	}
 	ops := []proto.Message{&logv1.DeleteNetworkOp{Name: network}}
-	if f := pick(r, slices.Values(cluster.FloatingAddresses(s))); f != nil {
+	if f := pick(r, slices.Values(s.FloatingAddresses())); f != nil {
 		ops, addresses = append(ops, &logv1.DeleteFloatingAddressOp{Address: f.Address}), append(addresses, f.Address)
 	}
 	vm := pickVM(r, s, func(vm *logv1.VM) bool { return len(vm.Spec.Networks) > 0 })

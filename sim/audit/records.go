@@ -88,7 +88,7 @@ func subscribeRecords(w Site) {
 // checkAll describes the first record of a state with a wrong reference, or returns "".
 func checkAll(s *cluster.State) string {
 	e := &entry{node: s.Node}
-	for _, r := range cluster.AllRecords(s) {
+	for _, r := range s.AllRecords() {
 		if e.checkReferences(r); e.wrong != "" {
 			return fmt.Sprintf("%s is wrong in %v", e.wrong, r)
 		}

@@ -55,7 +55,7 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: 1 << r.IntN(22)}, Host: chance.Pick(r, "", node), Written: toss()},
 		&logv1.PutSecretOp{Name: "trial", Encrypted: []byte(chance.Pick(r, "present", "retired"))},
 	}
-	if secret := pick(r, slices.Values(cluster.Secrets(s))); secret != nil {
+	if secret := pick(r, slices.Values(s.Secrets())); secret != nil {
 		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
 	}
 	if vm := pickVM(r, s, func(*logv1.VM) bool { return true }); vm != nil {
@@ -109,7 +109,7 @@ func nextCommand(w Site, s *cluster.State, op proto.Message) *logv1.Command {
 // tryAs gives a user a role in a copy of the newest state, and checks whether the user may send an operation.
 func tryAs(w Site, fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
 	last := fork.Meta()
-	if user.Key == "" || cluster.NeedsPlaceOp(fork) { // the first entry would change the records
+	if user.Key == "" || fork.NeedsPlaceOp() { // the first entry would change the records
 		return
 	}
 	fork.Apply(last.Applied+1, last.AppliedTerm, nextCommand(w, fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))

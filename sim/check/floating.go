@@ -111,11 +111,11 @@ func (w *env) floatingMismatches(v *cluster.State, m *world.Machine) (why []stri
 		return nil
 	}
 	for _, a := range m.Floating.Held() {
-		if f := cluster.FloatingAddress(v, a.String()); f.GetNodeId() != m.ID {
+		if f := v.FloatingAddress(a.String()); f.GetNodeId() != m.ID {
 			why = append(why, fmt.Sprintf("%s still holds %s", m.Name, a))
 		}
 	}
-	for _, f := range cluster.FloatingAddresses(v) {
+	for _, f := range v.FloatingAddresses() {
 		switch a := netip.MustParseAddr(f.Address); {
 		case f.NodeId != m.ID:
 		case !m.Floating.Holds(a) || m.Floating.LeaseDeadline <= m.BootTime():

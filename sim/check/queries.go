@@ -37,7 +37,7 @@ func (ck *queriesChecker) subscribe(w *env) {
 func checkQueries(w *env, v *cluster.State) {
 	w.checks["queries"]++
 	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
-		for key, record := range cluster.AllRecords(v) {
+		for key, record := range v.AllRecords() {
 			if _, isAnswer := record.(*logv1.DedupeRecord); !isAnswer && !yield([]byte(key), logv1.Encode(record)) { // no query reads an answer
 				return
 			}

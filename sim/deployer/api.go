@@ -43,7 +43,7 @@ func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
 	if n := view.Network(fleetName); n != nil {
 		c.Networks = append(c.Networks, resource.Network(n, 0, 0))
 	}
-	for _, s := range cluster.Secrets(view) {
+	for _, s := range view.Secrets() {
 		secret := resource.Secret(s, nil)
 		c.Secrets = append(c.Secrets, secret)
 		for _, wanted := range f.Secrets {

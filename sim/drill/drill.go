@@ -506,10 +506,10 @@ func drillTeardown(w *env, _ *rand.Rand) {
 		}
 		return true
 	})
-	for _, f := range cluster.FloatingAddresses(node.View()) {
+	for _, f := range node.View().FloatingAddresses() {
 		w.mustDelete(&logv1.DeleteFloatingAddressOp{Address: f.Address})
 	}
-	for _, r := range cluster.Secrets(node.View()) {
+	for _, r := range node.View().Secrets() {
 		w.mustDelete(&logv1.DeleteSecretOp{Name: r.Name})
 	}
 	w.checkers.AwaitConvergence(noLeftovers, "the deletion of all resources")

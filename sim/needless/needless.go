@@ -107,10 +107,10 @@ func checkPrompt(w *world.World, s *cluster.State) bool {
 		return false
 	}
 	fork, index := s.Freeze(), n.Index
-	if op := cluster.DueRepairs(s, n.Meta.LoggedTime); op != nil { // the leader proposes them within a second
+	if op := s.DueRepairs(n.Meta.LoggedTime); op != nil { // the leader proposes them within a second
 		index++
 		fork.Apply(index, n.Meta.AppliedTerm, &logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
-		if fork.Meta().PlaceMore || fork.Meta().DrainMore || cluster.DueRepairs(fork, n.Meta.LoggedTime) != nil {
+		if fork.Meta().PlaceMore || fork.Meta().DrainMore || fork.DueRepairs(n.Meta.LoggedTime) != nil {
 			return false
 		}
 	}

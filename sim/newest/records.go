@@ -19,7 +19,7 @@ type Records map[string]map[string]proto.Message
 // RecordsOf returns the records of a state.
 func RecordsOf(s *cluster.State) Records {
 	r := Records{}
-	for key, m := range cluster.AllRecords(s) {
+	for key, m := range s.AllRecords() {
 		r.Set(key, m)
 	}
 	return r

@@ -29,7 +29,7 @@ type Checker struct {
 // Load starts the model from a state whose entries the checker has not seen.
 func (ck *Checker) Load(s *cluster.State) {
 	*ck = Checker{values: map[string][]byte{}, specs: map[string]map[uint32][]*logv1.SecretMount{}}
-	for _, r := range cluster.Secrets(s) {
+	for _, r := range s.Secrets() {
 		ck.values[r.Name] = r.Encrypted
 	}
 	s.VMs("", func(vm *logv1.VM) bool {
@@ -121,12 +121,12 @@ func (ck *Checker) checkValues(w *world.World, entry []cluster.Change, cmd *logv
 
 // checkReaders lets each node request each secret for each VM.
 func checkReaders(w *world.World, s *cluster.State) {
-	secrets := cluster.Secrets(s)
+	secrets := s.Secrets()
 	for n := range s.Nodes {
 		s.VMs("", func(vm *logv1.VM) bool {
 			runs := !n.Lost && vm.Run && (vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id)
 			for _, r := range secrets {
-				if cluster.MayReadSecret(s, n.Id, vm.Uid, r.Name) && !(runs && hasUsed(s, vm, r.Name)) {
+				if s.MayReadSecret(n.Id, vm.Uid, r.Name) && !(runs && hasUsed(s, vm, r.Name)) {
 					w.FailRun(OnlyHost, "at %d, %s gets the secret %s for %s", s.Revision(), n.Name, r.Name, vm.Name)
 				}
 			}
@@ -136,7 +136,7 @@ func checkReaders(w *world.World, s *cluster.State) {
 		for _, a := range assignments {
 			arrives := a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET && !a.Migration.Offline
 			for _, m := range a.Spec.GetSecrets() {
-				if (a.Run || arrives) && !a.Remove && !n.Lost && !cluster.MayReadSecret(s, n.Id, a.Uid, m.Secret) {
+				if (a.Run || arrives) && !a.Remove && !n.Lost && !s.MayReadSecret(n.Id, a.Uid, m.Secret) {
 					w.FailRun(Delivered, "at %d, %s must run %s, and does not get the secret %s", s.Revision(), n.Name, a.Name, m.Secret)
 				}
 			}

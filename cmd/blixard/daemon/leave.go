@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -106,7 +105,7 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 	for v := range view.Volumes {
 		volumes = append(volumes, v.Name)
 	}
-	for _, s := range cluster.Secrets(view) {
+	for _, s := range view.Secrets() {
 		secrets = append(secrets, s.Name)
 	}
 	for _, disk := range left {

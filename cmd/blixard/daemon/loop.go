@@ -77,7 +77,7 @@ func (l *loop) stepNode(now core.Time, in core.Input) error {
 	}
 	if v := l.recent.Load(); v != nil && v.Revision() != l.node.State().Revision() { // before the replies, so that a client reads its own writes
 		l.view.Store(nil)
-		if in == (core.Tick{}) || v.Revision() < cluster.RightsRevision(l.node.State()) {
+		if in == (core.Tick{}) || v.Revision() < l.node.State().RightsRevision() {
 			l.recent.Store(nil)
 		}
 	}

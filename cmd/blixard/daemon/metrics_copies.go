@@ -31,7 +31,7 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || records.HasFinished(vm) {
 			return true
 		}
-		risk := cluster.HostLossRisk(view, vm)
+		risk := view.HostLossRisk(vm)
 		if risk == "" {
 			survivors++
 			return true

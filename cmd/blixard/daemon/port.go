@@ -265,7 +265,7 @@ func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
 // state. The state may be nil.
 func refuseFloating(advertise string, state *cluster.State) error {
 	host := floating.HostOf(advertise)
-	if links.IsFloating(net.ParseIP(host)) || state != nil && cluster.FloatingAddress(state, host).GetVerified() {
+	if links.IsFloating(net.ParseIP(host)) || state != nil && state.FloatingAddress(host).GetVerified() {
 		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.FloatingAdvertised, host)}
 	}
 	return nil

@@ -188,7 +188,7 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	if bytes.Contains(orPanic(os.ReadFile(database)), state.Authority().PrivateKey) {
 		t.Error("the evicted server has the key of the new CA")
 	}
-	stolen, password := orPanic(th.keyring.Secrets()), cluster.Secret(state, "password").Encrypted
+	stolen, password := orPanic(th.keyring.Secrets()), state.Secret("password").Encrypted
 	for _, keyring := range []*hostkey.Keyring{th.keyring, hostkey.NewKeyring(victim.DataDir)} {
 		if _, err := keyring.Decrypt("db", state.HostKey("db").Encrypted); err == nil {
 			t.Error("the evicted server can decrypt the host key")
@@ -291,7 +291,7 @@ func TestInterruptedEvictionIsCompletedByRepeatingIt(t *testing.T) {
 	if out := boss.Must("cluster", "status"); strings.Contains(out, "evicted") {
 		t.Error(out)
 	}
-	for _, k := range cluster.HostKeys(orPanic(stateOf(testContext(t), c.Node(1).Local()))) {
+	for _, k := range orPanic(stateOf(testContext(t), c.Node(1).Local())).HostKeys() {
 		_, stolen := th.keyring.Decrypt(k.Vm, k.Encrypted)
 		if _, err := hostkey.NewKeyring(c.Node(2).DataDir).Decrypt(k.Vm, k.Encrypted); err != nil || stolen == nil {
 			t.Errorf("the key of %s: %v at a server, %v for the thief", k.Vm, err, stolen)

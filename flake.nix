@@ -30,7 +30,7 @@
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         # Unlike preBuild, this hook does not run for the download of the modules.
-        postConfigure = "cp -r ${callPackage ./web/page.nix { src = self; }} rpc/web/page/dist";
+        postConfigure = "cp -r ${callPackage ./web/page.nix { src = self; }} rpc/client/web/page/dist";
         env.CGO_ENABLED = 0;
         ldflags = [ "-s" "-w" "-X github.com/blixard/blixard/cmd/blixard/version.linked=${version}" ];
         # The tests need programs that the sandbox of a build lacks. scripts/test runs them.

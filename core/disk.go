@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -95,7 +95,7 @@ func (r Refusal) Error() string { return r.Cause.Message + ": " + r.Cause.Advice
 
 // Found returns the first batch of the first node of a new cluster.
 func Found(id Identity, f Founding, now Time) (Batch, error) {
-	settings, err := policy.Complete(f.Settings)
+	settings, err := record.CompleteSettings(f.Settings)
 	if err != nil {
 		return Batch{}, err
 	}

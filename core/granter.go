@@ -5,12 +5,11 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
@@ -79,11 +78,11 @@ func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
 	first, known := v.otherBoots[boot]
 	switch {
 	case !known:
-		if v.otherBoots == nil || len(v.otherBoots) >= retention.Current().OtherBoots {
+		if v.otherBoots == nil || len(v.otherBoots) >= record.CurrentLimits().OtherBoots {
 			v.otherBoots = map[string]int64{}
 		}
 		v.otherBoots[boot] = l.now.Boot
-	case v.lastSyncAt > first && l.now.Boot-v.cloneProposedAt >= hostProposalRetry && !epoch.HasEvent(n, epoch.Cloned, boot):
+	case v.lastSyncAt > first && l.now.Boot-v.cloneProposedAt >= hostProposalRetry && !member.HasEvent(n, member.EventCloned, boot):
 		v.cloneProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{
 			NodeId: n.Id, BootId: boot, Epoch: n.Host.Epoch,
@@ -121,7 +120,7 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) || mutant.On("RebootAtOnce") && h.BootId != m.BootId {
 		// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 		// valid boot.
-		known := epoch.HasEvent(n, epoch.Refused, m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
+		known := member.HasEvent(n, member.EventRefused, m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
 		if l.now.Boot-v.bootProposedAt >= hostProposalRetry && (m.Facts != nil || h.BootId == m.BootId) && !known {
 			v.bootProposedAt = l.now.Boot
 			l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
@@ -163,7 +162,7 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 		kept, missing = 0, nil
 	}
 	network := l.unrecordedNetwork(m)
-	sameShutdown := epoch.NextShutdown(h.Shutdown, m.Shutdown, 0) == h.Shutdown
+	sameShutdown := member.NextShutdown(h.Shutdown, m.Shutdown, 0) == h.Shutdown
 	if sameShutdown && len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil && network == nil {
 		return
 	}
@@ -280,7 +279,7 @@ func (l *leader) addVolumeOrders(v *hostView, g *logv1.Grant, has uint64) {
 func (s *server) answerSync(m *logv1.Sync, g *logv1.Grant) {
 	g.NodeId, g.BootId, g.Nonce = m.NodeId, m.BootId, m.Nonce
 	g.Settings = s.state.Settings()
-	g.LeaderId, g.Promoted = s.leaderID(), votes.AwaitsStart(s.state.Node(m.NodeId))
+	g.LeaderId, g.Promoted = s.leaderID(), member.AwaitsStart(s.state.Node(m.NodeId))
 	g.Servers, g.ServersRevision = s.serverList(), s.state.Revision()
 	address := cmp.Or(s.addressOf(m.NodeId), m.Address)
 	if n := s.state.Node(m.NodeId); s.leading == nil && !runsAsServer(n) { // a host at a new address must find the leader

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -230,7 +230,7 @@ func TestDelayedSyncAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
 
 func TestAlternatingBootsAreClones(t *testing.T) {
 	clone := &logv1.CloneOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
-	limit := retention.Current().OtherBoots
+	limit := record.CurrentLimits().OtherBoots
 	for boots, want := range map[int]*logv1.CloneOp{1: clone, limit: clone, limit + 1: nil} {
 		r := newRig(t).lead()
 		poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }

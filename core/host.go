@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -50,7 +50,7 @@ type host struct {
 	lastSyncAt    int64             // send time of the last Sync
 	lastRenewalAt int64             // send time of the last Sync that asked for a Grant
 	grantedSyncAt int64             // send time of the newest Sync that was granted
-	grantedTime   permit.LeaderTime // in the answer to that Sync
+	grantedTime   access.LeaderTime // in the answer to that Sync
 	leaderHint    uint64            // id of the presumed leader, or 0
 	lastRenewalTo uint64            // id of the server that got the last renewal
 	serverCursor  int               // round-robin position in the search for a leader
@@ -473,7 +473,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		sent = h.now.Boot
 	}
 	if sent >= h.grantedSyncAt {
-		h.grantedSyncAt, h.grantedTime = sent, permit.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
+		h.grantedSyncAt, h.grantedTime = sent, access.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
 	h.takeShutdown(g)
 	h.takeNetworkPage(g)

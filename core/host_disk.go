@@ -3,7 +3,7 @@ package core
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -75,9 +75,9 @@ func (h *host) renewInventory() {
 // killTime returns the cluster's kill time on the fastest clock that any setting allows.
 func (h *host) killTime() int64 {
 	const million = 1_000_000
-	ms := int64(policy.MaxKillMs)
+	ms := int64(record.MaxKillMs)
 	if h.settings != nil {
 		ms = int64(h.settings.KillMs)
 	}
-	return ms * milli / million * (million + policy.MaxDriftPpm)
+	return ms * milli / million * (million + record.MaxDriftPpm)
 }

@@ -35,49 +35,49 @@ var layers = []string{
 	"sim",
 	"sim/drill",
 	"sim/check sim/fault",
-	"sim/audit sim/services",
-	"sim/deployer",
-	"sim/history sim/intent sim/needless sim/refusals sim/rights sim/secrecy sim/updates sim/voters sim/watcher",
-	"sim/client sim/fit sim/mirrors",
+	"sim/check sim/check",
+	"sim/client/deployer",
+	"sim/check sim/check sim/check sim/check/refusals sim/check sim/check sim/check sim/check sim/check",
+	"sim/client sim/check/fit sim/world/mirrors",
 	"sim/world",
-	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
-	"sim/chance sim/lan sim/mutant sim/nixstore sim/trace",
+	"sim/world/blocks sim/seed/clock sim/client sim/world/crashpoint sim/world/disk sim/seed/fieldtext sim/world sim/world/newest",
+	"sim/seed/chance sim/world/lan sim/mutants/mutant sim/world sim/seed/trace",
 
 	"rpc/rpctest",
 	"rpc",
-	"rpc/api rpc/web",
+	"rpc/api rpc/client/web",
 	"rpc/hostapi",
 	"rpc/gate",
-	"rpc/backend rpc/client/* rpc/compose rpc/deploy",
-	"rpc/client rpc/peer rpc/resource rpc/specfile rpc/specfile/spectest",
+	"rpc/backend rpc/client/* rpc/deploy/compose rpc/deploy",
+	"rpc/client rpc/peer rpc/resource rpc/deploy/specfile rpc/deploy/specfile/spectest",
 	"rpc/apierr rpc/chunk rpc/hostkey rpc/mtls rpc/socket",
 
-	"core/bolt core/disktest core/rehearse core/rollout",
+	"core/bolt core/bolt/disktest core/rehearse rpc/deploy/rollout",
 	"core",
 	"core/cluster",
-	"core/claims",
-	"core/catalog core/hostindex",
-	"core/candidate core/layers core/owndisk core/secrets",
-	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
-	"core/service core/usage",
-	"core/ipam core/records core/reserve",
-	"core/describe",
+	"core/placement",
+	"core/index core/placement",
+	"core/placement core/record core/record core/access",
+	"core/cluster core/record core/copies core/network core/network core/access core/record core/member core/member",
+	"core/network core/index",
+	"core/network core/record core/record",
+	"core/record",
 	"core/vmspec",
-	"core/epoch core/schedule core/text/texttest",
-	"core/retention core/sorted core/text",
+	"core/member core/schedule core/text/texttest",
+	"core/record core/sorted core/text",
 
-	"vmm/runner vmm/hosttest",
+	"vmm/runner vmm/runner/hosttest",
 	"vmm/driver/microvm",
-	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn vmm/secretcache",
+	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guest/guestconn vmm/guest/guestconn",
 	"vmm/driver/*",
-	"vmm/backup vmm/storage/templates vmm/hardware vmm/migrate vmm/network/router/routerproc",
+	"vmm/storage/backup vmm/storage/templates vmm/runner vmm/runner/migrate vmm/network/router/routerproc",
 	"vmm/driver",
-	"vmm/storage vmm/network vmm/isolate",
+	"vmm/storage vmm/network vmm/runner/isolate",
 	"vmm/network/*",
-	"vmm/storage/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
-	"vmm/template",
-	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
-	"vmm/holder vmm/hypervisor vmm/netplan vmm/replica",
+	"vmm/storage/* vmm/runner/isolate/* vmm/nix vmm/oci vmm/guest/*",
+	"vmm",
+	"vmm vmm/guest vmm/oci/erofs vmm/network/egress vmm/shim/*",
+	"vmm/network/netplan vmm/hypervisor vmm/network/netplan vmm/storage/replica",
 	"vmm/bootspec vmm/shim",
 
 	"nixflake vmm/distro vmm/durable vmm/testtier",
@@ -85,15 +85,15 @@ var layers = []string{
 }
 
 // forbiddenImports lists the imports that the layers would allow, as patterns for matchesAny.
-// Each package may import vmm/durable. sim/deployer may import rpc/resource, which only converts messages.
+// Each package may import vmm/durable. sim/client/deployer may import rpc/resource, which only converts messages.
 var forbiddenImports = []struct{ from, to, reason string }{
 	{"sim sim/*", "rpc rpc/*", "the simulator runs the code below the I/O line"},
 	{"cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim", "sim sim/*", "production has no simulator and no planted bugs"},
-	{"cmd/blixard/cli cmd/blixard/cli/* rpc/specfile rpc/compose rpc/web", "proto/blixard/log/*", "commands and spec files use the public API"},
+	{"cmd/blixard/cli cmd/blixard/cli/* rpc/deploy/specfile rpc/deploy/compose rpc/client/web", "proto/blixard/log/*", "commands and spec files use the public API"},
 	{"rpc/client rpc/client/* rpc/mtls", "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr", "other programs import these packages"},
 	{"cmd/blixard-guest", "vmm/guest/testparams vmm/guest/marks", "the agent in users' VMs has no test behaviour"},
 	{
-		"cmd/* rpc rpc/* sim sim/* core core/* vmm/hosttest",
+		"cmd/* rpc rpc/* sim sim/* core core/* vmm/runner/hosttest",
 		"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
 		"only the runner chooses a driver",
 	},
@@ -101,10 +101,10 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
-	"core/votes", "core/rekey", "core/candidate", "core/claims", "core/hostindex", "core/owndisk", "core/records", "core/retention", "core/secrets",
-	"core/ipam", "core/layers", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
-	"core/catalog", "core/usage", "vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage", "vmm/template",
+	"core", "core/cluster", "core/copies", "core/member", "core/network", "core/cluster", "core/record", "core/record", "core/access", "core/record",
+	"core/member", "core/member", "core/placement", "core/placement", "core/placement", "core/record", "core/record", "core/record", "core/access",
+	"core/network", "core/record", "core/network", "core/rehearse", "rpc/deploy/rollout", "core/record", "core/schedule", "core/network", "core/sorted", "core/text", "core/vmspec",
+	"core/index", "core/index", "vmm", "vmm/bootspec", "vmm/network/netplan", "vmm/hypervisor", "vmm/network/netplan", "vmm/storage/replica", "vmm/shim", "vmm/storage/diskimage", "vmm",
 }
 
 var impureImports = []string{
@@ -160,7 +160,7 @@ func TestImportsFollowLayers(t *testing.T) {
 				t.Errorf("%s must not import %s, which is not in a lower layer", from, to)
 			}
 			for _, f := range forbiddenImports {
-				if matchesAny(f.from, from) && matchesAny(f.to, to) && to != "vmm/durable" && (from != "sim/deployer" || to != "rpc/resource") {
+				if matchesAny(f.from, from) && matchesAny(f.to, to) && to != "vmm/durable" && (from != "sim/client/deployer" || to != "rpc/resource") {
 					t.Errorf("%s must not import %s: %s", from, to, f.reason)
 				}
 			}

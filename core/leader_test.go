@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -16,7 +16,7 @@ import (
 func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	// Times are since the election. The fencing window starts when the leader first checks the epoch.
 	const checked, synced, missed = 300 * milli, 1700 * milli, 3 * renewMs * milli
-	window := func(ms uint32) int64 { return policy.Window(policy.Defaults(), ms) }
+	window := func(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
 	short, long := window(shortMs), window(longMs)
 	renewal, news, otherBoot := hostSync(), hostSync(), hostSync()
 	news.News, otherBoot.BootId = true, "other"
@@ -94,7 +94,7 @@ func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 }
 
 func TestRestoredClusterSettlesAfterTheLongWindow(t *testing.T) {
-	window := policy.Window(&logv1.Settings{KillMs: 60_000, DriftPpm: 200_000}, longMs)
+	window := record.FenceWindow(&logv1.Settings{KillMs: 60_000, DriftPpm: 200_000}, longMs)
 	r := newRig(t).with(isRestored, isNew).lead()
 	r.expect(r.wait(milli).tickProposals(), &logv1.SettleOp{Term: leaderTerm, WaitedNs: milli})
 	r.expectNone(r.wait(window - milli - hostProposalRetry).tickProposals())

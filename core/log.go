@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -98,7 +98,7 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 	if len(w.dirty) == 0 || now-w.dirtySince < flushAfter && len(w.dirty) < flushMany {
 		return ops
 	}
-	limit := retention.Current().FlushBytes
+	limit := record.CurrentLimits().FlushBytes
 	for _, op := range ops {
 		limit += flushFactor * len(op.Value)
 	}
@@ -114,7 +114,7 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 			continue
 		}
 		if mutant.On("LargeEntryCut") {
-			if _, small := w.encodeChanges(n, retention.Current().FlushBytes); !small {
+			if _, small := w.encodeChanges(n, record.CurrentLimits().FlushBytes); !small {
 				piece = piece[1:]
 			}
 		}

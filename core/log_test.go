@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -35,7 +35,7 @@ func TestAppliedStateIsWrittenLazily(t *testing.T) {
 }
 
 func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
-	half := retention.Current().FlushBytes / 2
+	half := record.CurrentLimits().FlushBytes / 2
 	type flush struct {
 		entries [][]int  // the sizes of the changes of each entry
 		want    []uint64 // the last entry of each batch

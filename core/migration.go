@@ -2,7 +2,7 @@ package core
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // advanceMigrations proposes the switch of live migrations that are handed over and loaded, and cancels expired ones.

@@ -3,7 +3,7 @@ package core
 import (
 	"cmp"
 
-	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -13,7 +13,7 @@ import (
 // hostNetwork is a host's side of the exchange. All parts survive epochs.
 type hostNetwork struct {
 	report *logv1.HostNetwork
-	table  nettable.Receiver
+	table  network.TableReceiver
 	// leaseDeadline is the last Output.LeaseDeadline.
 	leaseDeadline int64
 	// The router has carried out routedRevision of the table. A replica may wait for awaitedRevision.
@@ -43,7 +43,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 		return nil
 	}
 	n := l.state.Node(m.NodeId)
-	if report := nettable.CleanReport(n, m.Network, l.state.Site()); !logv1.Equal(report, n.Host.Network) {
+	if report := network.CleanReport(n, m.Network, l.state.Site()); !logv1.Equal(report, n.Host.Network) {
 		return report
 	}
 	return nil
@@ -51,7 +51,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 
 // nextNetworkPage returns the page for a host that has a cursor, or nil, and notes where pushes continue.
 func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.NetworkPage {
-	page := l.state.NetworkTable().Page(has, cmp.Or(l.cfg.PageRows, nettable.PageRows))
+	page := l.state.NetworkTable().Page(has, cmp.Or(l.cfg.PageRows, network.PageRows))
 	v.continueAt(cmp.Or(page.GetTo(), has))
 	return page
 }

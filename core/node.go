@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -366,7 +366,7 @@ type Status struct {
 	// Wait is set for a server whose new address is not recorded yet.
 	Wait Wait
 	// LeaderTime is set on the leader, which issues tickets, and on hosts without a state, which check them.
-	LeaderTime permit.LeaderTime
+	LeaderTime access.LeaderTime
 	// Removed is true once the node has learned of its removal from the cluster.
 	Removed bool
 	// Promoted is true if the cluster has made this host a server. The daemon must then join as one.
@@ -395,7 +395,7 @@ func (n *Node) Status() Status {
 		st.Servers, st.Wait = s.serverList(), s.starts.wait
 		st.Removed = s.state.Settings() != nil && st.Applied > n.id.ID && s.state.Node(n.id.ID) == nil // an id is the index of its admission
 		if st.Leading {
-			st.LeaderTime = permit.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
+			st.LeaderTime = access.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
 		}
 	}
 	if h := n.host; h != nil {

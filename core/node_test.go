@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -396,7 +396,7 @@ func TestRestartFromDiskKeepsVMs(t *testing.T) {
 func TestLargeEntrySurvivesRestart(t *testing.T) {
 	v, nixos := newThreeNodes(t), &logv1.Nixos{}
 	for range 4 {
-		nixos.Modules = append(nixos.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", retention.Current().FlushBytes/4-3)}})
+		nixos.Modules = append(nixos.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", record.CurrentLimits().FlushBytes/4-3)}})
 	}
 	op := &logv1.CreateVMOp{Name: "large", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: nixos}}}
 	if resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {

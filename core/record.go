@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// record is the JSON form of an input. Protobuf messages are stored in their wire encoding.
-type record struct {
+// inputRecord is the JSON form of an input. Protobuf messages are stored in their wire encoding.
+type inputRecord struct {
 	Boot, Wall int64
 	Kind       string
 	Message    []byte             `json:",omitempty"` // envelope, facts or command
@@ -32,7 +32,7 @@ type record struct {
 
 // Encode returns an input and its time as one line of JSON.
 func Encode(at Time, in Input) ([]byte, error) {
-	r := record{Boot: at.Boot, Wall: at.Wall}
+	r := inputRecord{Boot: at.Boot, Wall: at.Wall}
 	switch in := in.(type) {
 	case Tick:
 		r.Kind = "Tick"
@@ -72,7 +72,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 // Decode parses a line from Encode. Replaying the inputs into a node with the same image and Config
 // produces the same outputs.
 func Decode(line []byte) (Time, Input, error) {
-	var r record
+	var r inputRecord
 	if err := json.Unmarshal(line, &r); err != nil {
 		return Time{}, nil, fmt.Errorf("core: decode a recorded input: %w", err)
 	}
@@ -83,7 +83,7 @@ func Decode(line []byte) (Time, Input, error) {
 	return Time{Boot: r.Boot, Wall: r.Wall}, in, nil
 }
 
-func (r *record) toInput() (Input, error) {
+func (r *inputRecord) toInput() (Input, error) {
 	switch r.Kind {
 	case "Tick":
 		return Tick{}, nil

@@ -37,7 +37,7 @@ func TestDecodeRejectsDamagedLines(t *testing.T) {
 	r, garbage := newRig(t), []byte{0xff, 0}
 	_, _, err := Decode([]byte("{"))
 	r.expectText(err, "decode a recorded input")
-	for _, damaged := range []record{
+	for _, damaged := range []inputRecord{
 		{Kind: "Unknown"},
 		{Kind: "Receive", Message: garbage},
 		{Kind: "Receive", Message: logv1.Encode(&logv1.Envelope{Body: &logv1.Envelope_Raft{Raft: garbage}})},

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -72,7 +72,7 @@ func newRig(t *testing.T) *rig {
 	r := &rig{T: t, now: openedAt, records: map[string]proto.Message{}, cfg: Config{Seed: rigSeed, BootID: "boot", ElectionTicks: 100, Level: rigLevel}}
 	r.meta = &logv1.Meta{
 		ClusterId: "c", Generation: rigGeneration, Applied: diskRevision, AppliedTerm: diskTerm, LoggedTime: diskTime,
-		Voters: []uint64{selfID, peerID, thirdID}, Settings: policy.Defaults(),
+		Voters: []uint64{selfID, peerID, thirdID}, Settings: record.DefaultSettings(),
 	}
 	r.meta.Settings.RenewMs, r.meta.Settings.LeaseMs, r.meta.Settings.LongLeaseMs = renewMs, shortMs, longMs
 	r.records["m"] = r.meta

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -71,7 +71,7 @@ func liveBytes() int64 {
 func newLargeCluster(tb testing.TB, hosts int) *largeCluster {
 	c := &largeCluster{TB: tb, state: cluster.New()}
 	c.apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: policy.Defaults(), NetworkCidr: "10.0.0.0/14",
+		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), NetworkCidr: "10.0.0.0/14",
 		Node: &logv1.AddNodeOp{Name: largeServer.Name, Address: largeServer.Address, Key: largeServer.Key, Server: true, Level: cluster.Level},
 	}}})
 	c.state.Reconfigure(2, 1, []uint64{cluster.FirstID}, nil, nil)

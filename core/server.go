@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // server is the part of a node that is a Raft voter or learner, with the log and the applied state.
@@ -81,7 +81,7 @@ func newServer(n *Node, d *disk) (*server, error) {
 	s.writer.hardState = d.hard
 	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
 	s.writer.keepEntries = n.cfg.KeepEntries
-	s.batchBytes = retention.Current().BatchBytes
+	s.batchBytes = record.CurrentLimits().BatchBytes
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: n.id.ID, ElectionTick: n.cfg.ElectionTicks, HeartbeatTick: n.cfg.HeartbeatTicks,
 		Storage: s.log, Applied: meta.Applied,

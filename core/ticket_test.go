@@ -3,7 +3,7 @@ package core
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -35,7 +35,7 @@ func TestGrantTellsTheHostTheLeadersTime(t *testing.T) {
 func TestLateGrantDoesNotTurnTheLeadersTimeBack(t *testing.T) {
 	_, n := withStatelessHost(t)
 	h, before := n.host, n.Status().LeaderTime
-	for i, want := range []permit.LeaderTime{before, {Term: 9, Logged: 7, Age: before.Age}} {
+	for i, want := range []access.LeaderTime{before, {Term: 9, Logged: 7, Age: before.Age}} {
 		h.pendingSyncs[1] = h.grantedSyncAt - 1 + int64(i)
 		h.handleGrant(1, &logv1.Grant{NodeId: n.id.ID, BootId: n.cfg.BootID, Nonce: 1, Granted: true, Epoch: h.epoch, Settings: h.settings, Term: 9, LoggedTime: 7})
 		if got := n.Status().LeaderTime; got != want {

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/votes"
+	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file changes the Raft configuration, as package votes decides.
@@ -19,17 +19,17 @@ import (
 // confChangeRetry is the minimum time between proposals of configuration changes.
 const confChangeRetry = 500 * milli
 
-var confChangeTypes = map[votes.Place]raftpb.ConfChangeType{
-	votes.Learner: raftpb.ConfChangeAddLearnerNode, votes.Voter: raftpb.ConfChangeAddNode, votes.Outside: raftpb.ConfChangeRemoveNode,
+var confChangeTypes = map[member.Place]raftpb.ConfChangeType{
+	member.Learner: raftpb.ConfChangeAddLearnerNode, member.Voter: raftpb.ConfChangeAddNode, member.Outside: raftpb.ConfChangeRemoveNode,
 }
 
 // reconcileConfig moves the Raft configuration towards the servers listed in the state, one change
 // at a time. A leader that is to lose its vote hands the leadership over first.
-func (l *leader) reconcileConfig(g votes.Group) {
+func (l *leader) reconcileConfig(g member.Group) {
 	if l.now.Boot-l.confProposedAt < confChangeRetry {
 		return
 	}
-	id, to := g.Next(votes.Leader{ID: l.id.ID, Now: l.loggedTime(), HasCaughtUp: l.caughtUp, HasQuorumWithout: l.canRemoveServer, IsSilent: l.isSilent})
+	id, to := g.Next(member.Leader{ID: l.id.ID, Now: l.loggedTime(), HasCaughtUp: l.caughtUp, HasQuorumWithout: l.canRemoveServer, IsSilent: l.isSilent})
 	if id == 0 {
 		return
 	}
@@ -54,7 +54,7 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 	if err := errors.Join(proto.Unmarshal(e.GetData(), &cc), proto.Unmarshal(cc.Context, times)); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
-	for _, to := range []votes.Place{votes.Learner, votes.Voter} {
+	for _, to := range []member.Place{member.Learner, member.Voter} {
 		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(c.GetNodeId(), to, times.LoggedTime) && !mutant.On("StalePromotionApplied") {
 			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 			return
@@ -65,19 +65,19 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 	if s.leading != nil {
 		s.leading.advanceLoggedTime(times)
 		if c := s.contactOf(cc.Changes[0].GetNodeId()); c.answeredAt == 0 { // a new learner gets its first message only now
-			c.nextAbsenceProposal = s.now.Boot + votes.Silence(s.state.Settings())
+			c.nextAbsenceProposal = s.now.Boot + member.VoterSilence(s.state.Settings())
 		}
 	}
 }
 
 // isSilent reports whether a server has not answered for a while. The time starts at the election.
 func (l *leader) isSilent(id uint64) bool {
-	return id != l.id.ID && l.now.Boot-max(l.contactOf(id).answeredAt, l.electedAt) >= votes.Silence(l.state.Settings())
+	return id != l.id.ID && l.now.Boot-max(l.contactOf(id).answeredAt, l.electedAt) >= member.VoterSilence(l.state.Settings())
 }
 
 // recordAbsences proposes that servers are absent, or have returned. An absence that an earlier
 // leader has recorded lasts until the server answers.
-func (l *leader) recordAbsences(g votes.Group) {
+func (l *leader) recordAbsences(g member.Group) {
 	silent := 0
 	for _, id := range g.Meta.Voters {
 		if l.isSilent(id) {
@@ -101,7 +101,7 @@ func (l *leader) recordAbsences(g votes.Group) {
 }
 
 // runsAsServer reports whether a node is a server whose daemon may have started as one.
-func runsAsServer(n *logv1.Node) bool { return cluster.IsServer(n) && !votes.AwaitsStart(n) }
+func runsAsServer(n *logv1.Node) bool { return cluster.IsServer(n) && !member.AwaitsStart(n) }
 
 // canRemoveServer reports whether a quorum of the other voters is responsive. So the last voter
 // stays until another can vote. A healthy voter stays until a failed one is removed or returns.

@@ -3,7 +3,7 @@ package core
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -64,6 +64,6 @@ func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string 
 	}
 	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {
 		vm := l.state.VMByUID(uid)
-		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere
+		return !network.IsWithdrawn(vm) || vm.GetEndpointRevision() > l.routedEverywhere
 	})
 }

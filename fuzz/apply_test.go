@@ -6,12 +6,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func newState() *cluster.State {
-	settings, err := policy.Complete(nil)
+	settings, err := record.CompleteSettings(nil)
 	if err != nil {
 		panic(err)
 	}

@@ -2,9 +2,9 @@
 // and specs. Decoders with unexported parts are fuzzed in their own packages:
 //   - lease pages and the shim's protocol in vmm/shim
 //   - database files in core/bolt
-//   - the requests of a hypervisor in vmm/storage/nbd, and the streams and labels of copies in vmm/storage/blockserver
+//   - the requests of a hypervisor in vmm/storage/blockserver/nbd, and the streams and labels of copies in vmm/storage/blockserver
 //   - frames in rpc
-//   - spec files in rpc/specfile
+//   - spec files in rpc/deploy/specfile
 //
 // Each target runs its seeds with the ordinary tests. For a longer run:
 //

@@ -12,8 +12,8 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -59,7 +59,7 @@ func forwardToServer(store backend.Store, g *gate.Gate, tls *mtls.TLS, log *slog
 			return
 		}
 		if c := gate.CallerOf(r.Context()); !c.Local && !cluster.IsServer(c.Node) { // another host must not get this one's identity
-			g.Reject(w, r, gate.Require(r.Context(), permit.AsServer))
+			g.Reject(w, r, gate.Require(r.Context(), access.AsServer))
 			return
 		}
 		if store.Status().Removed {

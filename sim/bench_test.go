@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/retention"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/crashpoint"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/sim/drill"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -76,7 +76,7 @@ func ShortLog(c *Config) {
 // SmallLimits lowers most limits of package retention, and the age of templates, so far that a short run reaches them.
 func SmallLimits(c *Config) {
 	r := chance.Stream(c.Seed, "limits")
-	c.Mix.Limits = retention.Limits{
+	c.Mix.Limits = record.Limits{
 		Answers: chance.Pick(r, 0, 20, 60), Removals: chance.Pick(r, 0, 1, 3, 10), EventBytes: chance.Pick(r, 0, 500, 5000),
 		EventAge: uint64(chance.Pick(r, 0, 20*time.Second)), PerEntry: chance.Pick(r, 0, 2, 4), Repairs: chance.Pick(r, 0, 1, 2),
 		Drains: chance.Pick(r, 0, 1), Generations: chance.Pick(r, 0, 1, 2), Kernels: chance.Pick(r, 0, 1), OpenSessions: chance.Pick(r, 0, 1, 2),

@@ -4,8 +4,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/blixard/blixard/core/policy"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -56,7 +55,7 @@ func (c *Config) setDefaults() {
 		m := CalmMix()
 		c.Mix = &m
 	}
-	settings, err := policy.Complete(c.Settings)
+	settings, err := record.CompleteSettings(c.Settings)
 	if err != nil {
 		panic("sim: settings: " + err.Error())
 	}
@@ -79,7 +78,7 @@ type Mix struct {
 	world.Rates
 	client.Workload
 	fault.Schedule
-	retention.Limits
+	record.Limits
 
 	// Safety is the length of the phase with faults.
 	Safety time.Duration

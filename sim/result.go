@@ -4,25 +4,25 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // Result is the outcome of a run.
 type Result struct {
-	Seed      uint64          `json:"seed"`
-	Profile   string          `json:"profile"`
-	Mutant    string          `json:"mutant,omitempty"`
-	Hash      uint64          `json:"hash"`
-	Events    uint64          `json:"events"`
-	Steps     uint64          `json:"steps"`
-	Founded   time.Duration   `json:"founded"` // how long it took to found the cluster
-	Simulated time.Duration   `json:"simulated"`
-	Faults    map[string]int  `json:"faults"`
-	Checks    map[string]int  `json:"checks"`
-	Injected  []string        `json:"injected,omitempty"`
-	Failure   *world.Failure  `json:"failure,omitempty"`
-	Used      coverage.Fields `json:"used,omitempty"`
+	Seed      uint64            `json:"seed"`
+	Profile   string            `json:"profile"`
+	Mutant    string            `json:"mutant,omitempty"`
+	Hash      uint64            `json:"hash"`
+	Events    uint64            `json:"events"`
+	Steps     uint64            `json:"steps"`
+	Founded   time.Duration     `json:"founded"` // how long it took to found the cluster
+	Simulated time.Duration     `json:"simulated"`
+	Faults    map[string]int    `json:"faults"`
+	Checks    map[string]int    `json:"checks"`
+	Injected  []string          `json:"injected,omitempty"`
+	Failure   *world.Failure    `json:"failure,omitempty"`
+	Used      client.UsedFields `json:"used,omitempty"`
 }
 
 // Result returns the outcome so far.

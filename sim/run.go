@@ -4,15 +4,15 @@ import (
 	"runtime/debug"
 	"time"
 
-	"github.com/blixard/blixard/core/retention"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/mirrors"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/mirrors"
 )
 
 // A Simulation is a world with its clients, faults and checkers.
@@ -31,7 +31,7 @@ type Simulation struct {
 // New returns a simulation whose machines are off. The caller must close the simulation.
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
-	retention.Override(cfg.Mix.Limits)
+	record.OverrideLimits(cfg.Mix.Limits)
 	w := world.New(cfg.world())
 	mirrors.Attach(w)
 	clients := client.NewPool(w, &cfg.Mix.Workload)
@@ -44,7 +44,7 @@ func New(cfg Config) *Simulation {
 // Close restores the global state, so that another simulation can be created.
 func (s *Simulation) Close() {
 	s.World.Close()
-	retention.Override(retention.Limits{})
+	record.OverrideLimits(record.Limits{})
 }
 
 // Run runs a simulation through its phases, and returns its result.

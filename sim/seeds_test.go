@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/report"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 var (

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/rollout"
-	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 )
 
 // profiles has the functions that derive a Config from a seed, by name.

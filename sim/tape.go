@@ -6,9 +6,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // tape is a random source that reads a fuzzer's bytes, so that one changed byte changes one choice.

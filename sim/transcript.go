@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/fieldtext"
+	"github.com/blixard/blixard/sim/seed/fieldtext"
 )
 
 // A Transcript is a run as a script, in which only small delays are random. Each fault and client
@@ -59,7 +59,7 @@ func (t Transcript) String() string {
 
 // StandardSettings returns the defaults of production.
 func StandardSettings() *logv1.Settings {
-	s, err := policy.Complete(nil)
+	s, err := record.CompleteSettings(nil)
 	if err != nil {
 		panic("sim: " + err.Error())
 	}

@@ -2,7 +2,7 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A VM with copies leaves a disk that hangs or is full. A hung disk keeps processes in the kernel, where no signal

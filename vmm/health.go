@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // health is the health check state of a live instance. The state is reset when the instance exits or

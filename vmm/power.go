@@ -2,7 +2,7 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.

@@ -3,7 +3,7 @@ package vmm
 import (
 	"slices"
 
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Runners lists the Nix store paths of one VM on a host. The paths must not be garbage collected: a

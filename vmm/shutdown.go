@@ -1,7 +1,7 @@
 package vmm
 
 import (
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // HostShutdown is the reason of a VM that is stopped because its host shuts down. Such a stop is not a

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A Snapshot action pauses the guest, saves its memory and disks, and resumes it. The snapshot's uid

@@ -1,8 +1,8 @@
-// Bundles the page into the directory that rpc/web embeds, with the licences of the libraries in it.
+// Bundles the page into the directory that rpc/client/web embeds, with the licences of the libraries in it.
 import { build } from "esbuild";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 
-const outdir = "../rpc/web/page/dist";
+const outdir = "../rpc/client/web/page/dist";
 const read = (path) => readFileSync(path, "utf8");
 
 rmSync(outdir, { recursive: true, force: true });

@@ -29,5 +29,5 @@ runCommand "blixard-page" { nativeBuildInputs = [ nodejs ]; } ''
   npm rebuild --offline
   patchShebangs node_modules
   npm run build
-  cp -r ../rpc/web/page/dist $out
+  cp -r ../rpc/client/web/page/dist $out
 ''

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/sim/mutants"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // searchMutants activates all planted bugs or the named ones, each in its own process. searchMutants

@@ -3,7 +3,7 @@ package main
 import (
 	"slices"
 
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // focusedProfiles get an eighth of the seeds each. Each reaches states that are rare in the general profiles:

@@ -11,7 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
-	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 )
 
@@ -24,7 +24,7 @@ type soakTotals struct {
 	// These maps count by name: first the occurrences, then the runs with at least one.
 	faults, checks         map[string]int
 	faultsRuns, checksRuns map[string]int
-	used                   coverage.Fields
+	used                   client.UsedFields
 	failed                 []sim.Result
 	// These fields count only the runs without a focused profile.
 	generalRuns                          int
@@ -35,7 +35,7 @@ func newTotal() soakTotals {
 	return soakTotals{
 		faults: map[string]int{}, faultsRuns: map[string]int{}, generalFaultsRuns: map[string]int{},
 		checks: map[string]int{}, checksRuns: map[string]int{}, generalChecksRuns: map[string]int{},
-		used: coverage.Fields{},
+		used: client.UsedFields{},
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
-	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 )
 
@@ -22,7 +22,7 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 	for _, name := range check.Names {
 		full.Checks[name] = 3
 	}
-	full.Used = coverage.Fields{}
+	full.Used = client.UsedFields{}
 	command := (&logv1.Command{}).ProtoReflect().Descriptor()
 	for unused := full.Used.Missing(command); len(unused) > 0; unused = full.Used.Missing(command) {
 		for _, name := range unused {

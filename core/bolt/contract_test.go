@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/disktest"
+	"github.com/blixard/blixard/core/bolt/disktest"
 )
 
 func TestContract(t *testing.T) {

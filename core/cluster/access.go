@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -79,30 +79,30 @@ func (s *State) Principal(c *logv1.Credential) Principal {
 }
 
 // Allowed returns nil if the owner of a credential has a right, and otherwise the reason.
-func (s *State) Allowed(c *logv1.Credential, right permit.Right) *logv1.Error {
+func (s *State) Allowed(c *logv1.Credential, right access.Right) *logv1.Error {
 	switch kind := s.token(c.GetToken()).GetKind(); {
-	case right == permit.Join && c.GetKey() != "" && c.LocalUser == "" && (kind == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(c.Key) != nil):
+	case right == access.Join && c.GetKey() != "" && c.LocalUser == "" && (kind == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(c.Key) != nil):
 		return nil
-	case right == permit.Login && c.GetKey() != "" && (kind == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, c.Key) != nil):
+	case right == access.Login && c.GetKey() != "" && (kind == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, c.Key) != nil):
 		return nil
-	case right == permit.Join, right == permit.Login, c.GetToken() != "" && kind != logv1.TokenKind_TOKEN_KIND_API:
+	case right == access.Join, right == access.Login, c.GetToken() != "" && kind != logv1.TokenKind_TOKEN_KIND_API:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenInvalid)
 	}
 	return s.Principal(c).Allowed(right)
 }
 
 // Allowed returns nil if the principal has a right, and otherwise the reason.
-func (p Principal) Allowed(right permit.Right) *logv1.Error {
+func (p Principal) Allowed(right access.Right) *logv1.Error {
 	const denied = logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
 	switch {
 	case p.Name == "":
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.CallerUnknown)
-	case right == permit.Known, right == permit.AsNode && p.Node != nil, right == permit.AsServer && IsServer(p.Node):
+	case right == access.Known, right == access.AsNode && p.Node != nil, right == access.AsServer && IsServer(p.Node):
 		return nil
 	case right.Role() == logv1.Role_ROLE_UNSPECIFIED:
 		return text.Error(denied, "", text.NodesOnly, p.Name, string(right))
 	case p.Role < right.Role():
-		return text.Error(denied, "", text.RoleTooLow, p.Name, describe.Role(p.Role), string(right), describe.Role(right.Role()))
+		return text.Error(denied, "", text.RoleTooLow, p.Name, record.DescribeRole(p.Role), string(right), record.DescribeRole(right.Role()))
 	}
 	return nil
 }
@@ -120,18 +120,18 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, op.NodeId, op.Generation)
 		}
 		if op.Node.GetServer() && n.ServerSince == 0 {
-			return s.Allowed(c, permit.AsServer)
+			return s.Allowed(c, access.AsServer)
 		}
 	}
 	for _, id := range []uint64{cmd.Session, cmd.GetSessionOp().GetId()} {
 		if p := s.Session(id); p != nil && p.Owner != cmd.Principal {
-			if err := s.Allowed(c, permit.Administer); err != nil {
+			if err := s.Allowed(c, access.Administer); err != nil {
 				return err
 			}
 		}
 	}
 	if s.Principal(c).Role == logv1.Role_ROLE_ADMIN {
-		return s.Allowed(c, permit.RightForAdmin(s, cmd))
+		return s.Allowed(c, access.RightForAdmin(s, cmd))
 	}
-	return s.Allowed(c, permit.RightFor(s, cmd))
+	return s.Allowed(c, access.RightFor(s, cmd))
 }

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -99,7 +99,7 @@ func TestEditorGivesUpTheDataOfOrdinaryVMs(t *testing.T) {
 		{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}},
 		{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web", NewDisks: []string{"data"}}}},
 	} {
-		if right := permit.RightFor(d, cmd); right != permit.Edit {
+		if right := access.RightFor(d, cmd); right != access.Edit {
 			t.Errorf("%v requires %s", cmd, right)
 		}
 	}
@@ -149,12 +149,12 @@ func TestNamesakeInheritsNoLocalRole(t *testing.T) {
 	d := newDriver()
 	old := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: "local/h", Role: logv1.Role_ROLE_ADMIN}}})
-	if err := d.Allowed(old, permit.Administer); err != nil {
+	if err := d.Allowed(old, access.Administer); err != nil {
 		t.Fatal(err)
 	}
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "h", Lost: true}}})
 	next := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
-	if was, is := d.Allowed(old, permit.View), d.Allowed(next, permit.Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
+	if was, is := d.Allowed(old, access.View), d.Allowed(next, access.Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
 		t.Errorf("the old node: %v; the new one: %v", was, is)
 	}
 }
@@ -167,7 +167,7 @@ func TestDemotedAdminLosesTokensAndOldKey(t *testing.T) {
 	}
 	d.newUser("ann", logv1.Role_ROLE_VIEWER)
 	for _, c := range lost {
-		if err := d.Allowed(c, permit.View); err.GetCode() != unauthenticated {
+		if err := d.Allowed(c, access.View); err.GetCode() != unauthenticated {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
@@ -212,7 +212,7 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 		{Key: host, LocalUser: "root"}: ":",
 	} {
 		got := f.Principal(c).Name + ":"
-		for _, right := range []permit.Right{permit.Known, permit.View, permit.Operate, permit.Edit, permit.Exec, permit.ReachHost, permit.Administer, permit.AsNode, permit.AsServer, permit.Join, permit.Login} {
+		for _, right := range []access.Right{access.Known, access.View, access.Operate, access.Edit, access.Exec, access.ReachHost, access.Administer, access.AsNode, access.AsServer, access.Join, access.Login} {
 			if f.Allowed(c, right) == nil {
 				got += " " + string(right)
 			}
@@ -222,10 +222,10 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 		}
 	}
 	ci := &logv1.Credential{Token: api}
-	wantProto(t, f.Allowed(ci, permit.ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
-	wantProto(t, f.Allowed(ci, permit.AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
-	wantProto(t, f.Allowed(&logv1.Credential{Key: "new"}, permit.View), text.Error(unauthenticated, "", text.CallerUnknown))
-	for _, err := range []*logv1.Error{f.Allowed(ci, permit.Join), f.Allowed(ci, permit.Login), f.Allowed(&logv1.Credential{Token: forUser}, permit.View)} {
+	wantProto(t, f.Allowed(ci, access.ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
+	wantProto(t, f.Allowed(ci, access.AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
+	wantProto(t, f.Allowed(&logv1.Credential{Key: "new"}, access.View), text.Error(unauthenticated, "", text.CallerUnknown))
+	for _, err := range []*logv1.Error{f.Allowed(ci, access.Join), f.Allowed(ci, access.Login), f.Allowed(&logv1.Credential{Token: forUser}, access.View)} {
 		wantProto(t, err, text.Error(unauthenticated, "", text.TokenInvalid))
 	}
 }
@@ -238,23 +238,23 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 	s.accept(updateCmd("shares", share))
 	s.runVM("shared", share)
 	s.accept(updateCmd("shared", imageSpec()))
-	for right, ops := range map[permit.Right][]proto.Message{
-		permit.Operate: {
+	for right, ops := range map[access.Right][]proto.Message{
+		access.Operate: {
 			&logv1.PowerOp{Name: "shares"}, &logv1.PauseOp{}, &logv1.MigrateVMOp{}, &logv1.CancelMigrationOp{}, &logv1.SessionOp{},
 			&logv1.CordonOp{}, &logv1.DrainOp{}, &logv1.RestoreNodeOp{},
 		},
-		permit.Edit: {
+		access.Edit: {
 			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},
 			&logv1.CreateSnapshotOp{}, &logv1.DeleteSnapshotOp{}, &logv1.CreateVolumeOp{}, &logv1.GrowVolumeOp{}, &logv1.DeleteVolumeOp{},
 			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
 		},
-		permit.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
-		permit.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
-		permit.AsNode:     {&logv1.ReadmitOp{}},
-		permit.AsServer:   {&logv1.AnnounceOp{}},
+		access.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
+		access.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
+		access.AsNode:     {&logv1.ReadmitOp{}},
+		access.AsServer:   {&logv1.AnnounceOp{}},
 	} {
 		for _, op := range ops {
-			if got := permit.RightFor(s, commandOf(op)); got != right {
+			if got := access.RightFor(s, commandOf(op)); got != right {
 				t.Errorf("%T{%[1]v} requires %s, want %s", op, got, right)
 			}
 		}

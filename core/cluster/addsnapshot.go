@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -49,7 +49,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 		NodeId: node.Id, Node: node.Name, State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: op.Hypervisor,
 		DiskMib: vmspec.SnapshotMiB(spec), CreateTime: tx.wallTime(),
 	}
-	tx.addReferences(records.SpecArtifacts(spec), +1)
+	tx.addReferences(record.SpecArtifacts(spec), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(nodeKey(node.Id), node)
@@ -98,13 +98,13 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 		n.Ports = nil // clones get no ports either
 	}
 	n := s.specNeed(spec)
-	n.DiskMiB, n.LiveClasses = n.DiskMiB+vmspec.SnapshotMiB(spec), []string{candidate.VersionClass(op.Hypervisor, op.Version)}
+	n.DiskMiB, n.LiveClasses = n.DiskMiB+vmspec.SnapshotMiB(spec), []string{placement.VersionClass(op.Hypervisor, op.Version)}
 	for h := range s.emptiestFirst(n) {
 		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
 			return node, nil
 		}
 	}
-	for range Find[*logv1.Node](s, "", catalog.WithHypervisor(op.Hypervisor, op.Version)) {
+	for range Find[*logv1.Node](s, "", index.WithHypervisor(op.Hypervisor, op.Version)) {
 		return nil, refuse(no, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
 	}
 	return nil, refuse(no, text.NoHostWithHypervisor, what)

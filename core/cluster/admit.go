@@ -3,12 +3,11 @@ package cluster
 import (
 	"strings"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
@@ -31,28 +30,28 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	if p == nil {
 		return nil
 	}
-	h, need, stored := candidate.Host(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
+	h, need, stored := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
 	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	s.fillTakenPorts(h, need, vm.Uid)
-	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
+	if why := record.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
-	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, records.HostPorts(vm.Spec)
+	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, record.HostPorts(vm.Spec)
 	return nil
 }
 
 // reaccount returns a copy of a VM's host, with the placement of vm in place of the stored one. The caller stores both.
 func (s *State) reaccount(vm *logv1.VM) *logv1.Node {
 	node := copyNode(s.Node(vm.Placement.NodeId))
-	reserve.Remove(node, s.VM(vm.Name).Placement)
-	reserve.Add(node, vm.Placement)
+	record.Release(node, s.VM(vm.Name).Placement)
+	record.Reserve(node, vm.Placement)
 	return node
 }
 
 // blockingUser describes a VM that keeps vm from having a volume, or returns "".
 func (s *State) blockingUser(volumeUID string, vm *logv1.VM, readOnly bool) string {
 	return s.describeUser(volumeUID, func(o *logv1.VM, reads bool) bool {
-		return reserve.Blocks(o, vm, readOnly && reads, records.IsMigrating(o))
+		return record.BlocksVolume(o, vm, readOnly && reads, record.IsMigrating(o))
 	})
 }

@@ -11,8 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
-	"github.com/blixard/blixard/core/policy"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -290,7 +289,7 @@ func (d *driver) randomStep(t *rapid.T) {
 func (d *driver) checkDrainLimit(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
 	d.idx.LeavingVMs.Scan(func(k, name string) bool {
-		if !slices.Contains(before, k) && !records.IsMigratingOffline(d.VM(name)) {
+		if !slices.Contains(before, k) && !record.IsMigratingOffline(d.VM(name)) {
 			fresh[d.VM(name).Placement.NodeId] = true
 		}
 		return true
@@ -574,7 +573,7 @@ func TestClusterIsInitialisedOnceAndFirst(t *testing.T) {
 	wantEqual(t, s.Apply(1, 2, nil), nil)
 	wantProto(t, s.Apply(4, 2, commandOf(&logv1.PlaceOp{})), &logv1.Response{Revision: 4, Error: text.Error(codePrecondition, "", text.NotInitialised)})
 	init := commandOf(&logv1.InitOp{
-		ClusterId: "c", Generation: 7, Settings: policy.Defaults(), Authority: &logv1.Authority{},
+		ClusterId: "c", Generation: 7, Settings: record.DefaultSettings(), Authority: &logv1.Authority{},
 		Node: &logv1.AddNodeOp{Name: "ant", Address: "ant:1", Server: true, Level: Level},
 	})
 	init.LoggedTime, init.WallTime = 50, 1_700_000_000e9+999_999_999

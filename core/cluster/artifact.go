@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
@@ -24,7 +24,7 @@ func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
 // checkImages refuses a spec that needs an artifact that the cluster doesn't have, or has
 // a disk that is smaller than its image.
 func (s *State) checkImages(spec *logv1.VMSpec) *logv1.Response {
-	if resp := s.checkArtifacts(records.SpecArtifacts(spec)); resp != nil {
+	if resp := s.checkArtifacts(record.SpecArtifacts(spec)); resp != nil {
 		return resp
 	}
 	for i, d := range spec.GetImage().GetDisks() {

@@ -3,10 +3,8 @@ package cluster
 import (
 	"encoding/binary"
 
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -27,31 +25,31 @@ func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignm
 
 // assignmentFor builds the assignment of a VM for a host on which it has a placement.
 func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
-	p := records.PlacementOn(vm, node)
+	p := record.PlacementOn(vm, node)
 	a := &logv1.Assignment{
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !records.HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
+		Spec: vm.Spec, Run: vm.Run && !record.HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
 		Remove: isBeingRemoved(vm), Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
-	if records.IsStandbyOn(vm, node) {
-		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !records.IsMigrating(vm)
+	if record.IsStandbyOn(vm, node) {
+		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !record.IsMigrating(vm)
 		a.Run = false
 	}
 	if a.Remove {
-		a.Disposal, a.UnlessRun = owndisk.Disposal(vm, node), !records.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
+		a.Disposal, a.UnlessRun = record.DisposalOf(vm, node), !record.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
 		a.Abandon = p.Abandoned
 		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
 			return a
 		}
 	}
-	if records.IsMigrating(vm) {
+	if record.IsMigrating(vm) {
 		a.Migration = s.migrationOrder(vm, node)
 		a.Run = a.Run && !StoppedForMigration(vm)
 	}
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
-	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), reserve.DevicesForSpec(vm)
+	a.Interfaces, a.Devices = network.InterfaceConfigs(vm, s.Network), record.DevicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)
 	s.copySite().PostponeStart(vm, a)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
@@ -61,15 +59,15 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		}
 	}
 	a.Fallback = s.fallbackGeneration(vm)
-	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), owndisk.ContinuedIncarnation(vm, node)
+	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), record.ContinuedIncarnation(vm, node)
 	if a.Runner = vm.Runner; a.Runner == nil {
 		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
 	} else {
 		a.RunnerAddresses = s.runnerAddresses(a.Runner, node)
 	}
-	needs := records.InputArtifacts(vm.Spec, vm.Pins)
+	needs := record.InputArtifacts(vm.Spec, vm.Pins)
 	if a.Fallback != nil {
-		needs = append(needs, records.InputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
+		needs = append(needs, record.InputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
 	}
 	a.Sources = s.artifactSources(needs)
 	return a
@@ -96,7 +94,7 @@ func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder 
 		Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: m.Other.NodeId,
 		Attempt: m.Attempt, Send: m.State >= logv1.MigrationState_MIGRATION_STATE_SENDING,
 	}
-	if records.IsStandbyOn(vm, node) {
+	if record.IsStandbyOn(vm, node) {
 		o = &logv1.MigrationOrder{Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: vm.Placement.NodeId}
 		o.Send = m.Offline && m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	}

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -122,18 +122,18 @@ func TestLastAttachmentIsAccepted(t *testing.T) {
 	s := newSite(t)
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.createWithInterfaces("web")
-	for i := range ipam.MaxAttachments {
+	for i := range network.MaxAttachments {
 		s.accept(updateCmd("web", imageSpec(fixedInterface(fmt.Sprint("10.1.2.", 10+i), ""))))
 	}
-	s.refuse(updateCmd("web", imageSpec(defaultInterface())), codePrecondition, text.TooManyAddresses, "web", ipam.MaxAttachments+1, ipam.MaxAttachments)
+	s.refuse(updateCmd("web", imageSpec(defaultInterface())), codePrecondition, text.TooManyAddresses, "web", network.MaxAttachments+1, network.MaxAttachments)
 }
 
 func TestHostPortsAreSortedAndUnique(t *testing.T) {
 	const tcp, udp = logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP
 	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
 	ports := []*logv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
-	wantList(t, records.HostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
-	wantList(t, records.UnionPorts(want[1:], want[:2]), want...)
+	wantList(t, record.HostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
+	wantList(t, record.UnionPorts(want[1:], want[:2]), want...)
 }
 
 func TestHostsSharePortsWithinTheirPortSpace(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/blixard/blixard/core/backup"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -22,13 +21,13 @@ func (s *State) WriteBackup(to io.Writer, header *logv1.BackupHeader) error {
 		h.Vms++
 		return true
 	})
-	return backup.Write(to, h, s.Records)
+	return writeBackupFile(to, h, s.Records)
 }
 
 // ReadBackup reads a file from WriteBackup. Missing, modified or trailing data is an error.
 func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	var state *State
-	h, err := backup.Read(from, func(records func(yield func(key, value []byte) bool)) (err error) {
+	h, err := readBackupFile(from, func(records func(yield func(key, value []byte) bool)) (err error) {
 		state, err = Load(records)
 		return err
 	})
@@ -36,7 +35,7 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 		return nil, nil, err
 	}
 	if m := state.meta; m.GetClusterId() == "" || m.ClusterId != h.ClusterId || m.Applied != h.Revision {
-		return nil, nil, fmt.Errorf("%w: the header does not match the records", backup.ErrBackup)
+		return nil, nil, fmt.Errorf("%w: the header does not match the records", ErrBackup)
 	}
 	return h, state, nil
 }

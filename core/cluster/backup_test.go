@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/backup"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -42,7 +41,7 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 	whole = newDriver().takeBackup(t) // a small file, because the cost grows with the square of its size
 	bad := func(what string, b []byte) {
 		t.Helper()
-		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, backup.ErrBackup) || s != nil {
+		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || s != nil {
 			t.Errorf("%s: %v, %v", what, s != nil, err)
 		}
 	}
@@ -114,7 +113,7 @@ func TestWriteBackupReturnsEveryWriteError(t *testing.T) {
 
 func TestReadBackupNamesTheDamage(t *testing.T) {
 	file := func(messages ...proto.Message) string {
-		b := bytes.NewBufferString(backup.Magic)
+		b := bytes.NewBufferString(BackupMagic)
 		for _, m := range messages {
 			_, err := protodelim.MarshalTo(b, m)
 			wantEqual(t, err, nil)
@@ -146,8 +145,8 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 
 func TestBackupFromBrokenStreamIsReportedAsTruncated(t *testing.T) {
 	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF} {
-		stream := io.MultiReader(strings.NewReader(backup.Magic), iotest.ErrReader(fmt.Errorf("receive: %w", end)))
-		if _, _, err := ReadBackup(stream); !errors.Is(err, backup.ErrBackup) || !strings.HasSuffix(err.Error(), "the file ends here") {
+		stream := io.MultiReader(strings.NewReader(BackupMagic), iotest.ErrReader(fmt.Errorf("receive: %w", end)))
+		if _, _, err := ReadBackup(stream); !errors.Is(err, ErrBackup) || !strings.HasSuffix(err.Error(), "the file ends here") {
 			t.Errorf("%v: got %v", end, err)
 		}
 	}

@@ -4,8 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -34,7 +33,7 @@ func TestRebootKeepsIncarnation(t *testing.T) {
 	d.fenceHost(FirstID, false)
 	d.bootAs(FirstID, "b2", "m")
 	after := d.VM("a").Placement
-	if after.Epoch != 2 || !records.SameIncarnation(before.Incarnation, after.Incarnation) {
+	if after.Epoch != 2 || !record.SameIncarnation(before.Incarnation, after.Incarnation) {
 		t.Fatalf("before %v, after %v", before, after)
 	}
 }
@@ -126,7 +125,7 @@ func TestRefusedBootAddsOneEvent(t *testing.T) {
 	for i := range 20 {
 		clone(fmt.Sprint("c", i))
 	}
-	if k := len(d.Node(FirstID).Host.RefusedBoots); k != retention.Current().RefusedBoots {
+	if k := len(d.Node(FirstID).Host.RefusedBoots); k != record.CurrentLimits().RefusedBoots {
 		t.Errorf("%d boots are kept", k)
 	}
 }

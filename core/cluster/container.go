@@ -4,13 +4,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/layers"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -22,7 +21,7 @@ import (
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
 func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*logv1.VMSpec, *logv1.Response) {
 	c, old := spec.GetContainer(), s.VM(op.GetName())
-	was := records.WrittenSpec(old).GetContainer()
+	was := record.WrittenSpec(old).GetContainer()
 	if c == nil && was != nil { // a plain spec could name another kernel
 		return nil, &logv1.Response{Error: invalidField("spec", text.KindChanged)}
 	} else if c == nil {
@@ -37,7 +36,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
 	}
 	if was != nil && was.Reference == c.Reference && !op.ResolveImage && !mutant.On("UpdateFollowsTag") {
-		image = s.Artifact(layers.ImageOf(old.Spec))
+		image = s.Artifact(record.ImageOf(old.Spec))
 	}
 	switch {
 	case image.GetContainer() == nil:
@@ -47,7 +46,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
 	if old != nil {
-		change := layers.Change{Old: old, History: s.History(old.Name), Meta: s.meta}
+		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
 		change.Update(next)
 		if m := change.KeepVolumes(next, vmspec.VolumePaths(image.Container, c.Volumes...), op.DetachPaths, s.Volume); m != nil {
 			return nil, refuseField("spec.container.volumes", text.UnnamedVolumeUnused, m.Volume, m.MountPoint)
@@ -163,7 +162,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 		return artifactResponse(tx.removeImageName(image, name))
 	}
 	if image.References > 0 && !mutant.On("UsedImageDeleted") {
-		if users := usage.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
+		if users := index.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
@@ -180,7 +179,7 @@ func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
 }
 
 // Usage returns the index of the VMs by what they use. The caller must not update it.
-func (s *State) Usage() *usage.Index { return &s.usage }
+func (s *State) Usage() *index.Usage { return &s.usage }
 
 // setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
 // the newest to the oldest.

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -58,7 +58,7 @@ func (c *containers) deleteImage(name string) *logv1.Response {
 func newContainers(t *testing.T) *containers {
 	c := &containers{t: t, s: New()}
 	c.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: &logv1.AddNodeOp{Name: "n1", Address: "a:1", Server: true, Host: true, Level: Level}}}})
+		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: &logv1.AddNodeOp{Name: "n1", Address: "a:1", Server: true, Host: true, Level: Level}}}})
 	return c
 }
 
@@ -332,7 +332,7 @@ func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
 	s.accept(updateCmd("b", snapshotSpec()))
 	name := "sha256:" + aKernel.Digest
 	s.refuse(&logv1.DeleteImageOp{Name: name}, codePrecondition, text.ImageInUse, name, "a, b, c, d, e")
-	wantValues(t, usage.First(s.Usage().OfArtifact(aKernel.Digest), 2), "a", "b")
+	wantValues(t, index.First(s.Usage().OfArtifact(aKernel.Digest), 2), "a", "b")
 }
 
 func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {

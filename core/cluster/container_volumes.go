@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/blixard/blixard/core/layers"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -21,15 +21,15 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 	}
 	origin := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
 	uid := strings.TrimSuffix(vm.Uid+"."+origin, "."+vm.Uid) // a new VM has the uid origin
-	for i, path := range vmspec.VolumePaths(tx.Artifact(layers.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetContainer().Volumes...) {
+	for i, path := range vmspec.VolumePaths(tx.Artifact(record.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetContainer().Volumes...) {
 		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, origin, i)
-		if !layers.AddVolume(vm.Spec, name, path, i) {
+		if !record.AddImageVolume(vm.Spec, name, path, i) {
 			continue
 		}
 		if tx.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: layers.NewVolumeMiB(vm.Spec, vm.Spec.Volumes[len(vm.Spec.Volumes)-1])})
+		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(vm.Spec, vm.Spec.Volumes[len(vm.Spec.Volumes)-1])})
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -20,7 +20,7 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
-		wantEqual(t, owndisk.WaitsForHost(vm), true)
+		wantEqual(t, record.WaitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
 		// A volume that the user has mounted belongs to the user from then on, and the path gets a new one.

@@ -5,14 +5,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/usage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -24,9 +22,9 @@ import (
 func (s *State) copySite() copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled, CouldRun: s.couldRun,
+		Node: s.Node, Volume: s.VolumeByUID, Labels: placement.HostLabels, Unsettled: s.meta.Unsettled, CouldRun: s.couldRun,
 		HasAllReports: func() bool {
-			return len(usage.First(catalog.Find[*logv1.Node](&s.catalog, "", catalog.Searching), 1)) == 0
+			return len(index.First(index.Find[*logv1.Node](&s.catalog, "", index.Searching), 1)) == 0
 		},
 		BusyOn: func(node uint64) []*logv1.ClusterVolume {
 			return slices.DeleteFunc(s.copiesOf(node), func(v *logv1.ClusterVolume) bool { return !copies.IsBusy(copies.On(v, node).Mirror) })
@@ -43,7 +41,7 @@ func (s *State) usersOf(v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool)
 func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 	vm, _ := s.usersOf(v)
 	g := s.copySite().NewGroup(v, vm, s.VolumeUses)
-	if records.IsMigrating(vm) {
+	if record.IsMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
 	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
@@ -180,7 +178,7 @@ func (tx *tx) restartForRepair(v *logv1.ClusterVolume) {
 	if vm.GetPlacement().GetNodeId() != v.NodeId || isBeingRemoved(vm) {
 		return
 	}
-	if !vm.Run || records.HasFinished(vm) || vm.Placement.Held {
+	if !vm.Run || record.HasFinished(vm) || vm.Placement.Held {
 		return
 	}
 
@@ -203,7 +201,7 @@ func (tx *tx) storeEdit(e *copies.Edit) {
 	for _, id := range ids {
 		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
 			n = copyNode(n)
-			if reserve.AddDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
+			if record.ReserveDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
 				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
 			}
 			tx.putRecord(nodeKey(id), n)
@@ -265,7 +263,7 @@ func (tx *tx) followCopies(old *logv1.VM) {
 	mustLeave := tx.copySite().MustLeave(vm) || isAbandonDue
 	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	switch target := vm.GetMigration().GetOther(); {
-	case records.IsMigrating(vm):
+	case record.IsMigrating(vm):
 		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
 		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
 		if isCurrent := tx.copySite().HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
@@ -337,6 +335,6 @@ func observeCopy(site copies.Site, node uint64, r *logv1.VolumeReport, revision 
 func (s *State) replicationOrder(v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
 	return s.copySite().Order(v, node, func() []*logv1.ArtifactSource {
 		vm, _ := s.usersOf(v)
-		return s.artifactSources(records.InputArtifacts(vm.GetSpec(), vm.GetPins()))
+		return s.artifactSources(record.InputArtifacts(vm.GetSpec(), vm.GetPins()))
 	})
 }

@@ -8,9 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -85,7 +83,7 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM) (edits []*copies.Edit, created
 	for _, m := range vm.Spec.Volumes {
 		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
 		switch {
-		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(owndisk.Missing(old)) > 0):
+		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(record.MissingDisks(old)) > 0):
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 		case m.Own && v.GetDeleting():
 			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
@@ -115,7 +113,7 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 	if p := old.GetPlacement(); p != nil {
 		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib-s.convertedMiB(old, vm.Spec))
 		if vm.Deallocated {
-			need = reserve.KeptDiskMiB(vm.Spec, need)
+			need = record.KeptDiskMiB(vm.Spec, need)
 		}
 		added[p.NodeId] += int64(need - p.DiskMib + s.addVolumeNeeds(&schedule.Need{}, vm.Spec, nil))
 	}
@@ -148,7 +146,7 @@ func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*l
 
 // checkReplicable refuses a change that gives copies to a volume which can't have them now.
 func checkReplicable(v, old *logv1.ClusterVolume) *logv1.Response {
-	if v.Replication != nil && records.IsVolumeMigrating(old) {
+	if v.Replication != nil && record.IsVolumeMigrating(old) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	if err := vmspec.ValidateVolume("a", v.Spec); err != nil {
@@ -168,7 +166,7 @@ func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 	}
 	for _, id := range e.Grow(mib) {
 		if n := s.Node(id); n.GetHost() != nil {
-			if resp := s.checkDiskSpace(n, reserve.VolumeMiB(v)-reserve.VolumeMiB(s.Volume(v.Name))); resp != nil {
+			if resp := s.checkDiskSpace(n, record.VolumeMiB(v)-record.VolumeMiB(s.Volume(v.Name))); resp != nil {
 				return resp
 			}
 		}
@@ -275,7 +273,7 @@ func (tx *tx) renewOwnVolumes(vm *logv1.VM, names []string) *logv1.Response {
 		added := int64(vm.Placement.DiskMib - tx.VM(vm.Name).Placement.DiskMib) // by this start
 		for _, name := range names {
 			v := tx.ownVolume(vm, name)
-			added += int64(reserve.VolumeMiB(v)) - copies.Reservations(v)[node.Id]
+			added += int64(record.VolumeMiB(v)) - copies.Reservations(v)[node.Id]
 		}
 		if resp := tx.checkDiskSpace(node, uint64(max(added, 0))); resp != nil {
 			return resp
@@ -324,7 +322,7 @@ func (tx *tx) leaveVolumesBehind() {
 		for _, id := range slices.Sorted(maps.Keys(reserved)) {
 			if n := tx.Node(id); n.GetHost() != nil {
 				n = copyNode(n)
-				reserve.AddDisk(n, -reserved[id])
+				record.ReserveDisk(n, -reserved[id])
 				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
 				tx.putRecord(nodeKey(id), n)
 			}

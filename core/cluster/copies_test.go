@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // copyFixture is a site with the further hosts cat and dog. The VM db has two copies of its disk root and
@@ -377,7 +377,7 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 	s.addHost("cat", func(h *logv1.HostFacts) {
 		h.Labels = map[string]string{"rootless": "yes"}
 		for _, v := range h.Hypervisors {
-			v.Capabilities = (candidate.Capabilities(v) &^ vmspec.Copies).List()
+			v.Capabilities = (placement.CapabilitiesOf(v) &^ vmspec.Copies).List()
 		}
 	})
 	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})

@@ -6,10 +6,9 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 
-	"github.com/blixard/blixard/core/command"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -44,7 +43,7 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
 	if d.Response.GetError() == nil {
-		return records.AnswerOf(d, cmd)
+		return record.AnswerOf(d, cmd)
 	}
 	resp := clone(d.Response)
 	text.Fill(resp.Error)
@@ -59,7 +58,7 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	if id == "" {
 		return nil
 	}
-	revision, ok := command.RequestRevision(id)
+	revision, ok := record.RequestRevision(id)
 	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
 	switch {
 	case !ok:
@@ -80,7 +79,7 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 		resp = clone(resp)
 		text.Strip(resp.Error)
 	}
-	key, d := dedupeKey(cmd), records.NewAnswer(cmd, resp)
+	key, d := dedupeKey(cmd), record.NewAnswer(cmd, resp)
 	d.Key, d.PayloadHash, d.LoggedTime, d.Index = key[len(dedupePrefix):], cmd.PayloadHash, tx.meta.LoggedTime, tx.meta.Applied
 	tx.putRecord(key, d)
 }
@@ -112,7 +111,7 @@ func (tx *tx) expireAnswers() {
 func (tx *tx) forgetAnswer(key string, renew bool) {
 	d := getRecord[*logv1.DedupeRecord](tx.State, key)
 	user, id := splitDedupeKey(d.Key)
-	revision, _ := command.RequestRevision(id)
+	revision, _ := record.RequestRevision(id)
 	if renew && revision >= tx.meta.Applied {
 		d = clone(d)
 		d.LoggedTime = tx.meta.LoggedTime
@@ -142,7 +141,7 @@ func (s *State) oldestOfBusiest() (key string) {
 	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		user, id := splitDedupeKey(k[len(dedupePrefix):])
-		if revision, _ := command.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
+		if revision, _ := record.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
 			key = k
 		}
 		skipped++

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -32,14 +32,14 @@ func idOf(revision uint64, n int) string { return fmt.Sprintf("%d-%032x", revisi
 
 func TestRequestRevision(t *testing.T) {
 	random := fmt.Sprintf("%032x", 0xabc)
-	if r, ok := command.RequestRevision("184-" + random); r != 184 || !ok {
+	if r, ok := record.RequestRevision("184-" + random); r != 184 || !ok {
 		t.Errorf("revision %d, %t", r, ok)
 	}
 	for _, bad := range []string{
 		"", "1", "-" + random, "01-" + random, "+1-" + random, "1-" + random[1:], "1-" + random + "0", "1-A" + random[1:],
 		"1_" + random, "18446744073709551616-" + random, "0198a0c0-0000-7000-8000-000000000000",
 	} {
-		if _, ok := command.RequestRevision(bad); ok {
+		if _, ok := record.RequestRevision(bad); ok {
 			t.Errorf("%q is accepted", bad)
 		}
 	}

@@ -3,11 +3,11 @@ package cluster
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A host reports the PCI devices that it offers, each with a kind. A spec requests a number of
@@ -21,7 +21,7 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
 		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
-		if !reserve.IsOfKind(d, kind) || taken && !mutant.On("DeviceTwice") || i > 0 && all[i-1].Address == d.Address {
+		if !record.IsDeviceOfKind(d, kind) || taken && !mutant.On("DeviceTwice") || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
 		list = append(list, d)
@@ -40,7 +40,7 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 	for _, d := range n.Devices {
 		h.Devices[d.Kind] = len(s.freeDevices(s.Node(h.ID), d.Kind))
 		if p.GetNodeId() == h.ID {
-			h.Devices[d.Kind] += len(reserve.OfKind(p.GetDevices(), d.Kind))
+			h.Devices[d.Kind] += len(record.DevicesOfKind(p.GetDevices(), d.Kind))
 		}
 	}
 }
@@ -48,8 +48,8 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 // allocateDevices returns the devices for a VM on node n, preferring those that it has already.
 // Surplus devices in has stay at the end of the list.
 func (s *State) allocateDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
-	for _, d := range reserve.NeededDevices(spec) {
-		able := append(reserve.OfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
+	for _, d := range record.NeededDevices(spec) {
+		able := append(record.DevicesOfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
 		list = append(list, able[:min(d.Count, len(able))]...)
 	}
 	for _, d := range has {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -128,8 +128,8 @@ func TestValidateDeviceNamesTheField(t *testing.T) {
 }
 
 func TestNeededDevicesCountEachAddressOnce(t *testing.T) {
-	wantValues(t, reserve.NeededDevices(withDevices(imageSpec(), "gpu", "nic=3")), schedule.Devices{Kind: "gpu", Count: 1}, schedule.Devices{Kind: "nic", Count: 3})
-	wantValues(t, reserve.NeededDevices(flakeSpec(&logv1.MicrovmConfig{PciDevices: []string{"a", "b", "a"}})), schedule.Devices{Kind: "a", Count: 1}, schedule.Devices{Kind: "b", Count: 1})
+	wantValues(t, record.NeededDevices(withDevices(imageSpec(), "gpu", "nic=3")), schedule.Devices{Kind: "gpu", Count: 1}, schedule.Devices{Kind: "nic", Count: 3})
+	wantValues(t, record.NeededDevices(flakeSpec(&logv1.MicrovmConfig{PciDevices: []string{"a", "b", "a"}})), schedule.Devices{Kind: "a", Count: 1}, schedule.Devices{Kind: "b", Count: 1})
 }
 
 func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {

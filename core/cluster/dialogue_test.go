@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -187,7 +187,7 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 		return d.describeLeases()
 	case "get": // as a client sees the VM
 		vm := d.Shown(d.VM(name))
-		return fmt.Sprintf("on %s, %s %s: %s\n", vm.GetPlacement().GetNode(), describe.Phase(vm.Status.Phase), vm.Status.Reason, text.Sentence(vm.Status.Message))
+		return fmt.Sprintf("on %s, %s %s: %s\n", vm.GetPlacement().GetNode(), record.DescribePhase(vm.Status.Phase), vm.Status.Reason, text.Sentence(vm.Status.Message))
 	case "clock": // set the wall time
 		d.wall = int64(numberArg(td, "s", 0)) * 1e9
 		return ""

@@ -6,16 +6,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -34,11 +32,11 @@ import (
 // recordDisks adds a record to vm for each new disk in its spec. A disk that the spec no longer
 // names keeps its record and its file.
 func (tx *tx) recordDisks(vm *logv1.VM) {
-	if mutant.On("UpdateReplacesDisks") && !owndisk.WaitsForHost(vm) {
+	if mutant.On("UpdateReplacesDisks") && !record.WaitsForHost(vm) {
 		vm.Disks = nil
 	}
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
-		if owndisk.Find(vm, name) == nil {
+		if record.FindDisk(vm, name) == nil {
 			d := tx.newDisk(vm, name)
 			if p := vm.Placement; p != nil {
 				d.NodeId, d.Node = p.NodeId, p.Node
@@ -46,10 +44,10 @@ func (tx *tx) recordDisks(vm *logv1.VM) {
 			vm.Disks = append(vm.Disks, d)
 		}
 	}
-	owndisk.AwaitUnreported(vm, tx.VM(vm.Name))
+	record.AwaitUnreportedDisks(vm, tx.VM(vm.Name))
 	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
-		if owndisk.WaitsForHost(vm) && owndisk.TiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
-			owndisk.Lose(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
+		if record.WaitsForHost(vm) && record.IsDiskTiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
+			record.LoseDisks(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
 		}
 	}
 }
@@ -70,7 +68,7 @@ func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response 
 	case n.Host == nil:
 		return refuseField("take_over.node", text.TargetNotHost, t.Node)
 	}
-	d := owndisk.Find(vm, vmspec.Directory)
+	d := record.FindDisk(vm, vmspec.Directory)
 	d.TakeOver, d.NodeId, d.Node = directory, n.Id, n.Name
 	return nil
 }
@@ -92,7 +90,7 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 	}
 	for _, d := range vm.Disks {
 		mayReturn := (d.Missing == "" || vm.Searching) && s.isAboutToGetLease(s.Node(d.NodeId))
-		if !owndisk.TiedToHost(d) || owndisk.StaysMissing(vm, d) || !owndisk.WaitsForHost(vm) && !mayReturn && !s.fitsNode(*n, s.Node(d.NodeId)) {
+		if !record.IsDiskTiedToHost(d) || record.DiskStaysMissing(vm, d) || !record.WaitsForHost(vm) && !mayReturn && !s.fitsNode(*n, s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}
@@ -104,10 +102,10 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 
 // fitsNode reports whether a VM with a need can be placed on a node now.
 func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
-	if !candidate.IsSchedulable(node) {
+	if !placement.IsSchedulable(node) {
 		return false
 	}
-	h := candidate.Host(node, s.vcpuOvercommit())
+	h := placement.HostOf(node, s.vcpuOvercommit())
 	s.fillPortsAndDevices(h, n, "")
 	return len(schedule.Obstacles(nil, h, n)) == 0
 }
@@ -121,13 +119,13 @@ func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
 func (tx *tx) bindDisks(vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
-	unreported := owndisk.ContinuedIncarnation(vm, p.NodeId) == nil && (!owndisk.WaitsForHost(vm) || vm.HostLoss != nil)
+	unreported := record.ContinuedIncarnation(vm, p.NodeId) == nil && (!record.WaitsForHost(vm) || vm.HostLoss != nil)
 	vm.Searching = false
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		if owndisk.StaysMissing(vm, d) {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		if record.DiskStaysMissing(vm, d) {
 			return d
 		}
-		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !owndisk.TiedToHost(d)) || d.Missing != "" {
+		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !record.IsDiskTiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
 			d = tx.newDisk(vm, d.Name)
@@ -151,15 +149,15 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return // released by a fence
 	}
-	if vm.Searching && !owndisk.WaitsForHost(vm) {
+	if vm.Searching && !record.WaitsForHost(vm) {
 		return // the VM may have left after the backup, and its next host may still report disks
 	}
 	var left []string
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {
 			return tx.newDisk(vm, d.Name)
 		}
-		if owndisk.HasContent(d) {
+		if record.DiskHasContent(d) {
 			left = append(left, d.Name)
 			return tx.newDisk(vm, d.Name)
 		}
@@ -175,8 +173,8 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 // strandedOn returns the unplaced VMs that wait for a node because it has their disks.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	for name := range s.usage.Unplaced(node) {
-		if vm := s.VM(name); owndisk.WaitsForHost(vm) &&
-			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && owndisk.TiedToHost(d) }) {
+		if vm := s.VM(name); record.WaitsForHost(vm) &&
+			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && record.IsDiskTiedToHost(d) }) {
 			list = append(list, vm)
 		}
 	}
@@ -187,9 +185,9 @@ func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 func (tx *tx) loseStranded(n *logv1.Node) {
 	for _, vm := range tx.strandedOn(n.Id) {
 		vm = copyVM(vm)
-		owndisk.Lose(vm, n)
+		record.LoseDisks(vm, n)
 		tx.putRecord(vmKey(vm.Name), vm)
-		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, owndisk.Advice(vm, owndisk.Missing(vm))))
+		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, record.MissingDisksAdvice(vm, record.MissingDisks(vm))))
 		tx.retryPending()
 	}
 }
@@ -197,19 +195,19 @@ func (tx *tx) loseStranded(n *logv1.Node) {
 // observeDisks updates the disk records of a VM from its host's observation. The caller must store
 // the modified vm and n.
 func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return owndisk.ChangesRecord(vm, d, o) }) {
+	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return record.ReportChangesDisk(vm, d, o) }) {
 		return
 	}
 	tx.renewRemoval(vm, n)
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch {
-		case !owndisk.ChangesRecord(vm, d, o):
+		case !record.ReportChangesDisk(vm, d, o):
 		case slices.Contains(o.Disks, d.Uid):
 			if d.Missing != "" {
 				tx.addEvent("DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
 			}
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
-			d.Started = d.Started || owndisk.IsFirstRun(d, o)
+			d.Started = d.Started || record.IsFirstRun(d, o)
 		default:
 			d.Made, d.Missing = true, text.HostLacksDisk.With(n.Name)
 			tx.addEvent("DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
@@ -233,13 +231,13 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 	if vm.Searching && awaitsAllHosts(vm) || s.awaitsVolumeSearch(vm) && !mutant.On("UnboundVolumeNotSearched") {
 		var silent []string
-		for n := range Find[*logv1.Node](s, "", catalog.Searching) {
+		for n := range Find[*logv1.Node](s, "", index.Searching) {
 			silent = append(silent, n.Name)
 		}
-		return "DisksSearched", text.DisksSearched.With(describe.Names(silent))
+		return "DisksSearched", text.DisksSearched.With(record.DescribeNames(silent))
 	}
-	if missing := owndisk.Missing(vm); len(missing) > 0 && !vm.Searching && owndisk.WaitsForHost(vm) {
-		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, owndisk.Advice(vm, missing))
+	if missing := record.MissingDisks(vm); len(missing) > 0 && !vm.Searching && record.WaitsForHost(vm) {
+		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, record.MissingDisksAdvice(vm, missing))
 	}
 	return "", ""
 }
@@ -248,7 +246,7 @@ func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 // disk is missing too, or if a named disk is not missing.
 func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	missing := owndisk.Missing(vm)
+	missing := record.MissingDisks(vm)
 	if vm.Searching { // the disks may still be found
 		missing = nil
 	}
@@ -259,7 +257,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	}
 	for _, d := range missing {
 		if !slices.Contains(names, d.Name) {
-			return refuse(code, text.StartWithoutDisk, vm.Name, d.Name, d.Missing, owndisk.Advice(vm, missing))
+			return refuse(code, text.StartWithoutDisk, vm.Name, d.Name, d.Missing, record.MissingDisksAdvice(vm, missing))
 		}
 	}
 	if len(names) == 0 {
@@ -269,7 +267,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	if resp := tx.renewOwnVolumes(vm, lost); resp != nil {
 		return resp
 	}
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if slices.Contains(names, d.Name) {
 			d = tx.newDisk(vm, d.Name)
 			d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
@@ -284,8 +282,8 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
-			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.IsExpectedOn(vm, d, node) && !mutant.On("DiskMadeAgain")})
-			if !owndisk.HasContent(d) {
+			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.IsDiskExpectedOn(vm, d, node) && !mutant.On("DiskMadeAgain")})
+			if !record.DiskHasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver
 			}
 		}
@@ -316,10 +314,10 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		return &logv1.Disposal{All: true}
 	case vm.Searching, s.Unsettled(vm):
 		return nil
-	case records.SameIncarnation(records.PlacementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
+	case record.SameIncarnation(record.PlacementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
 		return nil
 	case f.Arriving: // after a restore, this may be the last copy
-		return &logv1.Disposal{All: len(owndisk.Missing(vm)) == 0}
+		return &logv1.Disposal{All: len(record.MissingDisks(vm)) == 0}
 	}
 	d := &logv1.Disposal{}
 	for _, uid := range f.Disks {
@@ -333,12 +331,12 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		needed := here || !superseded
 		switch {
 		case disk.Missing != "", // may be the last copy
-			disk.NodeId == node && disk.Uid != uid && !superseded,               // the VM has returned: its new disk needs the place
-			here && disk.Made && records.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
+			disk.NodeId == node && disk.Uid != uid && !superseded,              // the VM has returned: its new disk needs the place
+			here && disk.Made && record.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case here && vm.Placement.GetNodeId() == node && vm.Placement.Leaving && !vm.Placement.UnlessRun: // no start will take the disk over
 		case needed && !mutant.On("DeletedBeforeItRan"):
 			return nil
-		case disk.Uid != uid, records.IsNewer(disk.WrittenBy, f.Incarnation), mutant.On("DeletedBeforeItRan"):
+		case disk.Uid != uid, record.IsNewer(disk.WrittenBy, f.Incarnation), mutant.On("DeletedBeforeItRan"):
 			d.Disks = append(d.Disks, uid)
 		}
 	}
@@ -349,5 +347,5 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 // record, a user deleted it. Any other VM was created after the backup that the cluster was restored
 // from.
 func (s *State) isKnownUID(uid string) bool {
-	return mutant.On("UnknownIsDeleted") || owndisk.IsKnown(s.meta, owndisk.OriginOf(uid))
+	return mutant.On("UnknownIsDeleted") || record.IsKnownIncarnation(s.meta, record.DiskOrigin(uid))
 }

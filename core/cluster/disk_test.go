@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -783,10 +783,10 @@ func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 	host := d.must(t, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}).Placement.NodeId
 	d.must(t, evictCmd("a", false))
 	d.fenceHost(host, false)
-	if vm := d.must(t, updateCmd("web", withDisks(replace, "data", "new"))); len(owndisk.Missing(vm)) != 0 {
+	if vm := d.must(t, updateCmd("web", withDisks(replace, "data", "new"))); len(record.MissingDisks(vm)) != 0 {
 		t.Errorf("a VM that gets new disks: %v", vm.Disks)
 	}
-	if vm := d.must(t, updateCmd("web", withDisks(wait, "data", "new"))); len(owndisk.Missing(vm)) != 1 {
+	if vm := d.must(t, updateCmd("web", withDisks(wait, "data", "new"))); len(record.MissingDisks(vm)) != 1 {
 		t.Fatal(vm.Disks)
 	}
 	if wantAccepted(t, d.requestStart("web", "data")); d.VM("web").Placement == nil {

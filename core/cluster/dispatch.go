@@ -6,7 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // dispatchOp checks the command, and applies its operation. A nil response is a success without a result.

@@ -7,16 +7,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/claims"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
-	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
@@ -114,7 +111,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestored.With())
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
-		if records.IsStandbyOn(vm, n.Id) || !vm.Placement.Held || mutant.On("HeldPermanently") {
+		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held || mutant.On("HeldPermanently") {
 			continue
 		}
 		vm = copyVM(vm)
@@ -185,7 +182,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || owndisk.HoldsData(vm) && len(vm.CopyNodes) == 0 && !mutant.On("DataEvacuated") || owndisk.WaitsForHost(vm) {
+		if !stopped || busy || !vm.Run || record.HoldsData(vm) && len(vm.CopyNodes) == 0 && !mutant.On("DataEvacuated") || record.WaitsForHost(vm) {
 			continue
 		}
 		if r.claimHost(vm) != nil {
@@ -203,7 +200,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	placed := tx.placedByPriority(n.Id)
 	leaving, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
-		if records.IsMigrating(vm) && records.IsStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			// Cancel a migration to this node.
 			vm = copyVM(vm)
 			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
@@ -214,7 +211,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 		}
 	}
 	for _, vm := range placed {
-		if n.Drain.StopLocal && owndisk.WaitsForHost(vm) && service.ReliefFor(vm, tx.otherReplicas(vm)).Await != "" {
+		if n.Drain.StopLocal && record.WaitsForHost(vm) && network.ReliefFor(vm, tx.otherReplicas(vm)).Await != "" {
 			left++
 			continue
 		}
@@ -230,7 +227,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				leaving++
 				continue
 			}
-			if owndisk.WaitsForHost(vm) && !mutant.On("DrainMovesLocal") { // such a VM can only migrate live
+			if record.WaitsForHost(vm) && !mutant.On("DrainMovesLocal") { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
@@ -300,9 +297,9 @@ func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.Dra
 	switch {
 	case vm.Deleting, p.GetLeaving(), vm.GetMigration().GetOther() != nil:
 		return logv1.DrainStep_DRAIN_STEP_MOVING
-	case p.Held && phase == logv1.Phase_PHASE_STOPPED && owndisk.WaitsForHost(vm), records.HasFinished(vm):
+	case p.Held && phase == logv1.Phase_PHASE_STOPPED && record.WaitsForHost(vm), record.HasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !owndisk.WaitsForHost(vm), s.canDrainLive(n, vm), mutant.On("DrainMovesLocal"):
+	case !record.WaitsForHost(vm), s.canDrainLive(n, vm), mutant.On("DrainMovesLocal"):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	case vm.Run && (stopLocal || p.Held):
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
@@ -334,7 +331,7 @@ func (s *State) countLeaving(node uint64) int {
 
 // room is the hosts' free capacity, for planning several moves at once.
 type room struct {
-	*claims.Ledger
+	*placement.Ledger
 	s          *State
 	unmetNeeds []schedule.Need // needs that no host could satisfy
 }
@@ -342,8 +339,8 @@ type room struct {
 // newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
 // that are already leaving is claimed. The state must not be frozen.
 func (s *State) newRoom(beside ...uint64) *room {
-	site := claims.Site{Hosts: s.hosts.Copy(), Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
-	r := &room{Ledger: claims.New(site), s: s}
+	site := placement.Site{Hosts: s.hosts.Copy(), Node: s.Node, Describe: s.hostFor, SharingPorts: s.nodesSharingPorts, Excluded: beside}
+	r := &room{Ledger: placement.NewLedger(site), s: s}
 	for _, name := range s.idx.LeavingVMs.Scan {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
 			r.claimHost(vm)
@@ -391,7 +388,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	if mutant.On("DryRunStopsLocal") {
 		stopLocal = true
 	}
-	r, stopped := s.Fork().newRoom(beside...), service.Stopped{}
+	r, stopped := s.Fork().newRoom(beside...), network.StoppedReplicas{}
 	for _, n := range nodes {
 		list = append(list, s.predictNodeDrain(r, stopped, n, stopLocal || n.GetDrain().GetStopLocal())...)
 	}
@@ -403,15 +400,15 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 
 // predictNodeDrain returns the next step of each VM on a node, in the order of their priority. Each
 // predicted move uses up capacity in r, so that later VMs are not promised the same resources.
-func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
+func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
-		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
+		lost = "; " + text.HostNotResponding.With(record.DescribeSilence(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
-		noRoom, awaits, relief := "", "", service.ReliefFor(vm, stopped.Apply(s.otherReplicas(vm)))
-		if stopLocal && owndisk.WaitsForHost(vm) {
-			awaits = service.Relief{Await: relief.Await}.Clause()
+		noRoom, awaits, relief := "", "", network.ReliefFor(vm, stopped.Apply(s.otherReplicas(vm)))
+		if stopLocal && record.WaitsForHost(vm) {
+			awaits = network.Relief{Await: relief.Await}.Clause()
 		}
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
@@ -420,7 +417,7 @@ func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node
 				list = append(list, m)
 				continue
 			}
-			if owndisk.WaitsForHost(vm) {
+			if record.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
 				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(vm, s.liveNeed(vm), whyUnfit))
 				if stopLocal {
@@ -433,11 +430,11 @@ func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node
 			switch {
 			case vm.Deleting:
 				m.Message = text.PlanDeleting.With(lost)
-			case vm.GetMigration().GetOther() != nil && records.IsStandbyOn(vm, n.Id):
+			case vm.GetMigration().GetOther() != nil && record.IsStandbyOn(vm, n.Id):
 				m.Message = text.PlanLeftovers.With(lost)
-			case vm.GetMigration().GetOther() != nil && !records.IsMigrating(vm): // migrated to n; the source is still cleaning up
+			case vm.GetMigration().GetOther() != nil && !record.IsMigrating(vm): // migrated to n; the source is still cleaning up
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
-			case records.IsMigrating(vm) && vm.Migration.Offline:
+			case record.IsMigrating(vm) && vm.Migration.Offline:
 				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
 				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
@@ -460,7 +457,7 @@ func (s *State) predictNodeDrain(r *room, stopped service.Stopped, n *logv1.Node
 			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost) + awaits
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = text.PlanHeld.With()
-			if records.HasFinished(vm) {
+			if record.HasFinished(vm) {
 				m.Message = text.PlanEnded.With()
 			}
 		}
@@ -492,7 +489,7 @@ func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Nod
 	var why []string
 	r.s.Nodes(func(n *logv1.Node) bool {
 		if n.Host != nil && !n.Lost && !slices.Contains(r.Excluded, n.Id) {
-			why = append(why, n.Name+" "+strings.Join(candidate.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit), ", "))
+			why = append(why, n.Name+" "+strings.Join(placement.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit), ", "))
 		}
 		return len(why) < 3
 	})

@@ -2,7 +2,7 @@ package cluster
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
@@ -35,7 +35,7 @@ func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
 // dropOldestEvent deletes the oldest event, if there are too many or it is too old.
 func (tx *tx) dropOldestEvent() (dropped bool) {
 	key, floor := "", uint64(0)
-	tx.records.Ascend(eventPrefix, func(k string, r record) bool {
+	tx.records.Ascend(eventPrefix, func(k string, r storedRecord) bool {
 		if old := r.msg.(*logv1.Event); tx.eventBytes > tx.retention.EventBytes || old.LoggedTime+tx.retention.EventAge < tx.meta.LoggedTime {
 			key, floor = k, old.Index
 		}

@@ -3,16 +3,13 @@ package cluster
 import (
 	"iter"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Explain returns the scheduler's current verdicts for a VM, and a summary. The verdicts are on the oldest maxHosts hosts, or on all with 0.
@@ -33,9 +30,9 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 			return true
 		}
 		hosts++
-		h := candidate.Host(node, s.vcpuOvercommit())
+		h := placement.HostOf(node, s.vcpuOvercommit())
 		v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: h.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
-		if p := records.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
+		if p := record.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
 			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 			h.Used.MemoryMiB -= p.MemoryMib
 			h.Used.DiskMiB -= p.DiskMib
@@ -47,8 +44,8 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		for _, o := range schedule.Obstacles(nil, h, n) {
 			v.Reasons = append(v.Reasons, o.String())
 		}
-		if len(v.Reasons) > 0 && (records.NeedsHost(vm) || vm.Deallocated && v.Chosen) {
-			if users := reserve.LargestUsers(h, n, s.placedOn(node.Id)); users != "" {
+		if len(v.Reasons) > 0 && (record.NeedsHost(vm) || vm.Deallocated && v.Chosen) {
+			if users := record.LargestUsers(h, n, s.placedOn(node.Id)); users != "" {
 				v.Reasons = append(v.Reasons, text.Sentence(users))
 			}
 		}
@@ -56,7 +53,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 			v.Reasons = append(v.Reasons, why)
 		}
 		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id &&
-			isUnresponsive(home) && owndisk.WaitsForHost(vm) && len(vm.Disks) > 0 {
+			isUnresponsive(home) && record.WaitsForHost(vm) && len(vm.Disks) > 0 {
 			v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
 		}
 		if v.Fits = len(v.Reasons) == 0; v.Fits {
@@ -66,7 +63,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		return hosts != maxHosts
 	})
 	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm)
-	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
+	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + network.DescribeConflicts(out.Vm.PortConflicts))
 	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
 		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))
 	}
@@ -81,7 +78,7 @@ func (s *State) Obstacles(vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstac
 			if n.Host == nil || need.Excludes(n.Id) {
 				return true
 			}
-			h := candidate.Host(n, s.vcpuOvercommit())
+			h := placement.HostOf(n, s.vcpuOvercommit())
 			s.fillPortsAndDevices(h, need, vm.Uid)
 			return yield(n, schedule.Obstacles(nil, h, need))
 		})
@@ -96,11 +93,11 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
 			return text.DeletingBecause.With(s.describeDeletion(vm))
 		}
-		if !records.NeedsHost(vm) {
+		if !record.NeedsHost(vm) {
 			return text.StoppedUnplaced.With()
 		}
 		if s.Unsettled(vm) {
-			return vm.GetStatus().GetMessage() + "; " + describe.Settling(s.meta)
+			return vm.GetStatus().GetMessage() + "; " + record.DescribeSettling(s.meta)
 		}
 		if lacksData != "" {
 			return lacksData
@@ -109,7 +106,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 			return text.WaitsForHostWith.With(l[0].Where, l[0].What, fits, hosts)
 		}
 		why := text.WaitsForHost.With(fits, hosts)
-		if l := describe.HostLoss(vm); l != "" {
+		if l := record.DescribeHostLoss(vm); l != "" {
 			why += "; " + l
 		}
 		return why
@@ -134,9 +131,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why = s.explainHostWait(vm, node)
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
-	case records.IsMigrating(vm):
-		why += "; " + text.BeingMigrated.With(describe.Migration(vm), vm.Migration.Message)
-	case records.IsMigratingOffline(vm) && p.Leaving, p.Evacuated:
+	case record.IsMigrating(vm):
+		why += "; " + text.BeingMigrated.With(record.DescribeMigration(vm), vm.Migration.Message)
+	case record.IsMigratingOffline(vm) && p.Leaving, p.Evacuated:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:
 		why += "; " + text.TriedElsewhere.With()
@@ -152,18 +149,18 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + text.PausedBecause.With(vm.Status.Message)
 	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
 		why += "; " + text.But.With(vm.Status.Message)
-	case describe.CrashLoop(vm) != "":
-		why += "; " + describe.CrashLoop(vm)
-	case describe.HostLoss(vm) != "":
-		why += "; " + describe.HostLoss(vm)
-	case describe.Restart(vm) != "":
-		why += "; " + describe.Restart(vm)
+	case record.DescribeCrashLoop(vm) != "":
+		why += "; " + record.DescribeCrashLoop(vm)
+	case record.DescribeHostLoss(vm) != "":
+		why += "; " + record.DescribeHostLoss(vm)
+	case record.DescribeRestart(vm) != "":
+		why += "; " + record.DescribeRestart(vm)
 	case vm.PauseSession != 0:
 		why += "; " + text.PausedWhileBackedUp.With()
 	case vm.Paused:
 		why += "; " + text.PausedUntilResume.With(vm.Name)
 	}
-	if t := describe.EarlierHost(vm); t != "" && !vm.Deleting {
+	if t := record.DescribeEarlierHost(vm); t != "" && !vm.Deleting {
 		why += "; " + t
 	}
 	if r := s.describeResize(vm); r != "" && !isUnresponsive(node) {

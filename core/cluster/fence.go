@@ -1,13 +1,10 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/policy"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // applyFence ends a host's epoch, and releases the VMs that can no longer be running.
@@ -52,7 +49,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
 	for _, vm := range tx.placedOn(n.Id) {
-		if records.IsMigrating(vm) {
+		if record.IsMigrating(vm) {
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -74,20 +71,20 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(n.Id) {
 		switch {
-		case records.IsStandbyOn(vm, n.Id):
+		case record.IsStandbyOn(vm, n.Id):
 			if tx.isFencedFor(n, vm) {
 				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
-		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !owndisk.WaitsForHost(vm), mutant.On("FenceReleasesLong"):
+		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !record.WaitsForHost(vm), mutant.On("FenceReleasesLong"):
 			vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
 		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
-		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !records.HasFinished(vm):
+		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !record.HasFinished(vm):
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {
-				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(describe.SilentSince(n)))
+				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
 			}
 			message := text.HostLostMayRun.With(n.Name)
 			if op.Off {
@@ -104,7 +101,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 
 // isFencedFor reports whether a fence guarantees that a VM no longer runs on a host where it is placed.
 func (s *State) isFencedFor(n *logv1.Node, vm *logv1.VM) bool {
-	switch records.EnforcedLease(vm, n) {
+	switch record.EnforcedLease(vm, n) {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
@@ -124,7 +121,7 @@ func (s *State) baseLeaseMs(long bool) uint32 {
 
 // LeastWindow returns the window of an empty host in O(1), as a lower bound for WindowOf.
 func (s *State) LeastWindow(long bool) int64 {
-	return policy.Window(s.meta.Settings, s.baseLeaseMs(long))
+	return record.FenceWindow(s.meta.Settings, s.baseLeaseMs(long))
 }
 
 // WindowOf returns how long the leader must wait after a host's last grant before fencing it, in
@@ -134,10 +131,10 @@ func (s *State) LeastWindow(long bool) int64 {
 func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
 	longest := s.baseLeaseMs(long)
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		if p := records.PlacementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		if p := record.PlacementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 			longest = max(longest, p.LeaseMs)
 		}
 		return true
 	})
-	return policy.Window(s.meta.Settings, longest)
+	return record.FenceWindow(s.meta.Settings, longest)
 }

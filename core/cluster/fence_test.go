@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -42,15 +42,15 @@ func TestWindowCoversLongestLeaseOfItsClass(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 90_000}})
 	wantWindows := func(host string, short, long uint32) {
 		t.Helper()
-		wantEqual(t, s.WindowOf(s.NodeByName(host), false), policy.Window(s.Settings(), short))
-		wantEqual(t, s.WindowOf(s.NodeByName(host), true), policy.Window(s.Settings(), long))
+		wantEqual(t, s.WindowOf(s.NodeByName(host), false), record.FenceWindow(s.Settings(), short))
+		wantEqual(t, s.WindowOf(s.NodeByName(host), true), record.FenceWindow(s.Settings(), long))
 	}
 	wantWindows("bee", 15_000, 90_000)
 	wantWindows("ant", 40_000, 3_600_000)
-	wantEqual(t, s.restored().SettledAfter(), policy.Window(loosest, 3_600_000))
+	wantEqual(t, s.restored().SettledAfter(), record.FenceWindow(loosest, 3_600_000))
 	s.observe("web")
 	wantWindows("ant", 40_000, 90_000)
-	wantEqual(t, s.LeastWindow(false), policy.Window(s.Settings(), 15_000))
+	wantEqual(t, s.LeastWindow(false), record.FenceWindow(s.Settings(), 15_000))
 }
 
 func TestEachFenceReleasesOnlyWhatHasEnded(t *testing.T) {

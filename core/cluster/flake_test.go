@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -46,7 +46,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
 	vm := newFleet(t).must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}})))
-	if vm.Spec.StopGraceMs != 150_000 || owndisk.Find(vm, "/srv/db.img") == nil {
+	if vm.Spec.StopGraceMs != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
 		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs, vm.Disks)
 	}
 }

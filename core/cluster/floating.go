@@ -3,7 +3,7 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -22,8 +22,8 @@ func (s *State) FloatingAddresses() (list []*logv1.FloatingAddress) {
 	return list
 }
 
-func (s *State) floatingSite() floating.Site {
-	return floating.Site{Addresses: s.FloatingAddresses(), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.Earlier}
+func (s *State) floatingSite() network.FloatingSite {
+	return network.FloatingSite{Addresses: s.FloatingAddresses(), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.Earlier}
 }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {

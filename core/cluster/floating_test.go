@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -50,10 +50,10 @@ func TestAddFloatingAddressRefusals(t *testing.T) {
 	s.refuse(add("192.0.2.255"), unmet, text.FloatingReserved, "192.0.2.255", "192.0.2.0/24")
 	s.accept(add(anAddress))
 	s.refuse(add(anAddress), logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.FloatingExists, anAddress)
-	for i := 1; i < retention.Current().FloatingAddresses; i++ {
+	for i := 1; i < record.CurrentLimits().FloatingAddresses; i++ {
 		s.accept(add(fmt.Sprintf("2001:db8::1:%d", i)))
 	}
-	s.refuse(add("192.0.2.51"), logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.FloatingLimit, retention.Current().FloatingAddresses)
+	s.refuse(add("192.0.2.51"), logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.FloatingLimit, record.CurrentLimits().FloatingAddresses)
 }
 
 func TestAddressThatAnswersIsNotTaken(t *testing.T) {

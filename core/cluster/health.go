@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -40,9 +40,9 @@ func (tx *tx) recordFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, s
 		f = clone(f)
 		f.Time = tx.wallTime()
 		st.LastFailure = f
-		tx.addEvent("VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, describe.FirstLine(f.Message)))
+		tx.addEvent("VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, record.FirstLine(f.Message)))
 	}
-	if vm.Run && o.Failures >= describe.CrashLoops && vm.GetStatus().GetFailures() < describe.CrashLoops {
+	if vm.Run && o.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops {
 		tx.addEvent("VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
 	}
 }

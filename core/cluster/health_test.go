@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -181,12 +181,12 @@ func TestLastEndNamesReasonOrExitCode(t *testing.T) {
 		"with exit code 3": {Phase: failed, Reason: "Exited", ExitCode: 3},
 		"with exit code 0": {Phase: runs, Reason: "Running"},
 	} {
-		if got := text.Sentence(describe.LastEnd(st)); got != want {
+		if got := text.Sentence(record.DescribeLastEnd(st)); got != want {
 			t.Errorf("%v: %q, want %q", st, got, want)
 		}
 	}
-	vm := &logv1.VM{Name: "a", Run: true, Status: &logv1.VMStatus{Phase: failed, Reason: "BuildFailed", Failures: describe.CrashLoops}}
-	if text := describe.CrashLoop(vm); strings.Contains(text, "exit code") || !strings.Contains(text, "BuildFailed") {
+	vm := &logv1.VM{Name: "a", Run: true, Status: &logv1.VMStatus{Phase: failed, Reason: "BuildFailed", Failures: record.CrashLoops}}
+	if text := record.DescribeCrashLoop(vm); strings.Contains(text, "exit code") || !strings.Contains(text, "BuildFailed") {
 		t.Error(text)
 	}
 }

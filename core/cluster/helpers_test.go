@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -33,7 +33,7 @@ type fixture struct {
 
 // fixtureSettings lets each volume reserve its whole size, so that tests can use round numbers.
 func fixtureSettings() *logv1.Settings {
-	return edited(policy.Defaults(), fields{"VcpuOvercommitMilli": 4000, "LayerOvercommitMilli": 1000})
+	return edited(record.DefaultSettings(), fields{"VcpuOvercommitMilli": 4000, "LayerOvercommitMilli": 1000})
 }
 
 // newFixture returns a cluster of generation 7 in term 9. The node "server" is its only voter and
@@ -51,7 +51,7 @@ func newFixture(t *testing.T, hosts ...string) fixture {
 		f.addHost(name)
 	}
 	f.known.tampered = false
-	f.records.Scan(func(_ string, r record) bool {
+	f.records.Scan(func(_ string, r storedRecord) bool {
 		f.known.names.Add(r.msg)
 		return true
 	})

@@ -3,12 +3,11 @@ package cluster
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
@@ -26,13 +25,13 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
-		tx.recordRefusedBoot(old, epoch.Refused, op, why)
+		tx.recordRefusedBoot(old, member.EventRefused, op, why)
 		return nil
 	}
 	n := clone(old)
 	h = n.Host
 	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
-	epoch.ForgetRefusal(h)
+	member.ForgetRefusal(h)
 	h.Suspect, h.Off, h.SilentSince, h.Shutdown, h.Sequence, h.VolumeSequence = false, false, nil, nil, 0, 0
 	h.HeardRevision, h.Lapsed, h.SilentEarlier, h.WindowStart = tx.index, false, false, nil
 	if op.Facts != nil {
@@ -68,12 +67,12 @@ func (s *State) NeedsFence(n *logv1.Node, boot string, machine []string) bool {
 	return n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && (s.Earlier(n) || s.previousEpoch(n).NeedsFence(boot, machine))
 }
 
-func (s *State) previousEpoch(n *logv1.Node) epoch.Previous {
-	p := epoch.Previous{
+func (s *State) previousEpoch(n *logv1.Node) member.PreviousBoot {
+	p := member.PreviousBoot{
 		Node: n, VMs: map[logv1.LeaseClass]string{}, OnlyVoter: slices.Equal(s.meta.Voters, []uint64{n.Id}), LongWindowEnd: s.windowEndClause(n, true),
 	}
 	for _, vm := range s.placedOn(n.Id) {
-		p.VMs[records.EnforcedLease(vm, n)] = vm.Name
+		p.VMs[record.EnforcedLease(vm, n)] = vm.Name
 	}
 	return p
 }
@@ -111,7 +110,7 @@ func (s *State) Unready(n *logv1.Node) string {
 	case h.Lapsed:
 		return text.NodeLapsed.With()
 	case isUnresponsive(n):
-		return text.NodeSilent.With(describe.SilentSince(n), n.Name)
+		return text.NodeSilent.With(record.DescribeSilence(n), n.Name)
 	case h.Facts.GetDiskHangs():
 		return text.NodeDiskHangs.With()
 	case h.Shutdown != nil:
@@ -132,13 +131,13 @@ func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
 	if n.GetHost() == nil || n.Host.Epoch != op.Epoch || n.Host.BootId == op.BootId {
 		return nil
 	}
-	tx.recordRefusedBoot(n, epoch.Cloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
+	tx.recordRefusedBoot(n, member.EventCloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
 	return nil
 }
 
 // recordRefusedBoot records that a boot was refused, with only one event per boot and kind.
 func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
-	if epoch.HasEvent(old, kind, op.BootId) {
+	if member.HasEvent(old, kind, op.BootId) {
 		return
 	}
 	n := clone(old)
@@ -146,7 +145,7 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 	if k := len(n.Host.RefusedBoots); k > tx.retention.RefusedBoots {
 		n.Host.RefusedBoots = n.Host.RefusedBoots[k-tx.retention.RefusedBoots:]
 	}
-	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != epoch.Cloned { // a fence may overtake the report of a clone
+	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != member.EventCloned { // a fence may overtake the report of a clone
 		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !tx.Earlier(n)
 		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), tx.index
 	}
@@ -159,23 +158,23 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 // the count of attempts.
 func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if vm = clone(vm); records.IsMigrating(vm) { // the previous epoch has ended without a fence
+		if vm = clone(vm); record.IsMigrating(vm) { // the previous epoch has ended without a fence
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 		}
-		p := records.PlacementOn(vm, n.Id)
+		p := record.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
-			if !epoch.MayPredateRestore(p, tx.meta.Generation) || mutant.On("OtherBootEndsOldLease") {
+			if !member.MayPredateRestore(p, tx.meta.Generation) || mutant.On("OtherBootEndsOldLease") {
 				p.Lease, p.LeaseMs = 0, 0
 			}
 			tx.setTargetLease(vm, p, n)
 		}
-		if records.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
+		if record.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
-		if !vm.Deleting && !records.HasFinished(vm) {
+		if !vm.Deleting && !record.HasFinished(vm) {
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
 		}
 		tx.putAssignment(vm, nil)
@@ -209,7 +208,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
 	if h.RefusedBoot != "" {
-		epoch.ForgetRefusal(h)
+		member.ForgetRefusal(h)
 		tx.retryPending() // VMs may have waited for its lease
 	}
 	tx.putRecord(nodeKey(n.Id), n)

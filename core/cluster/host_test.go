@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -36,7 +36,7 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "HeardRevision": s.index, "Revision": s.index,
 			"Suspect": false, "Off": false, "SilentSince": nil, "Sequence": 0, "VolumeSequence": 0, "RefusedBoot": "", "RefusedMachineIds": nil,
 		})
-		wantEqual(t, epoch.HasEvent(s.NodeByName("ant"), epoch.Refused, "clone"), false) // a later refusal must be recorded again
+		wantEqual(t, member.HasEvent(s.NodeByName("ant"), member.EventRefused, "clone"), false) // a later refusal must be recorded again
 		s.wantEvent("HostEpoch", "", "ant", text.HostEpoch.With(3, "again"))
 		s.wantStatus("web", vmPending, "HostReturned", text.NewEpochUnreported.With())
 		s.wantVM("old", fields{"Status.Phase": vmDeleting, "Placement.Epoch": 3, "AssignmentRevision": s.index})
@@ -95,12 +95,12 @@ func TestNewestClonesAreRemembered(t *testing.T) {
 		s.ignore(edited(op, wrong))
 	}
 	var all []string
-	for i := range retention.Current().RefusedBoots + 2 {
+	for i := range record.CurrentLimits().RefusedBoots + 2 {
 		boot := fmt.Sprint("twin", i)
 		all = append(all, "HostCloned "+boot)
 		s.apply(edited(op, fields{"BootId": boot}))
 		s.wantEvents(event{"HostCloned", "", "ant", text.HostRefused.With(boot, text.TwoMachines.With("boot-ant"))})
-		s.wantNode("ant", fields{"Host.RefusedBoot": "", "Host.RefusedBoots": all[max(0, len(all)-retention.Current().RefusedBoots):]})
+		s.wantNode("ant", fields{"Host.RefusedBoot": "", "Host.RefusedBoots": all[max(0, len(all)-record.CurrentLimits().RefusedBoots):]})
 	}
 }
 

@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -33,7 +33,7 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
 		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
 	}
-	if err := rekey.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
+	if err := member.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	// A key that is only encrypted again must not return after its VM was deleted.
@@ -45,5 +45,5 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 
 // RunsOn reports whether a node runs a VM, or is the target of its move.
 func RunsOn(vm *logv1.VM, node uint64) bool {
-	return records.PlacementOn(vm, node) != nil && (!records.IsStandbyOn(vm, node) || records.IsMigrating(vm))
+	return record.PlacementOn(vm, node) != nil && (!record.IsStandbyOn(vm, node) || record.IsMigrating(vm))
 }

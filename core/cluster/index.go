@@ -3,17 +3,17 @@ package cluster
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Each reindex function updates indexes for one changed record, by replacing the entries of the old
 // version with those of the new one. The old version is nil for a creation, and the new one for a
 // deletion.
 func (s *State) reindexRecord(key string, old, now proto.Message) {
-	reindexRevision(&s.idx.TableRows, key, nettable.Revision(old), nettable.Revision(now))
+	reindexRevision(&s.idx.TableRows, key, network.RowRevision(old), network.RowRevision(now))
 	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
 	s.catalog.Update(key, old, now)
 	kind := now
@@ -153,7 +153,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Delete(sortKey(at.p.NodeId) + sortKey(at.revision) + o.Uid)
 			}
 		}
-		if records.NeedsHost(o) {
+		if record.NeedsHost(o) {
 			s.idx.PendingVMs.Delete(pendingKey(o))
 		}
 		if o.GetPlacement().GetLeaving() {
@@ -179,7 +179,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Set(sortKey(at.p.NodeId)+sortKey(at.revision)+n.Uid, n.Name)
 			}
 		}
-		if records.NeedsHost(n) {
+		if record.NeedsHost(n) {
 			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
 		}
 		if n.GetPlacement().GetLeaving() {

@@ -11,9 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/command"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -124,7 +122,7 @@ func (d *driver) checkImmutable(changes []Change) string {
 // checkUserFields checks that only an entry about a VM changes the fields that its user controls.
 func (d *driver) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	was := d.known.vms[is.Name]
-	if _, name := command.Subject(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
+	if _, name := record.SubjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
 	}
 	if was.StandInFor != "" && is.Deleting {
@@ -168,7 +166,7 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 	if r == nil || resp.GetError() != nil || cmd.GetRequestId() == "" || resp.Revision != d.index {
 		return ""
 	}
-	if kind, name := command.Subject(cmd); kind != 0 && kind != logv1.Kind_KIND_IMAGE && cmd.GetCloneSnapshot() == nil && cmd.GetRestoreSnapshot() == nil && cmd.GetRemoveNode() == nil {
+	if kind, name := record.SubjectOf(cmd); kind != 0 && kind != logv1.Kind_KIND_IMAGE && cmd.GetCloneSnapshot() == nil && cmd.GetRestoreSnapshot() == nil && cmd.GetRemoveNode() == nil {
 		if got := r.ProtoReflect().Get(r.ProtoReflect().Descriptor().Fields().ByName("name")).String(); got != name {
 			return fmt.Sprintf("the answer about %s is about %s", name, got)
 		}
@@ -208,7 +206,7 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 func (d *driver) checkReferences() string {
 	uses := map[string]uint32{}
 	add := func(spec *logv1.VMSpec, pins *logv1.Pins) {
-		for _, a := range records.InputArtifacts(spec, pins) {
+		for _, a := range record.InputArtifacts(spec, pins) {
 			uses[a.Digest]++
 		}
 	}
@@ -264,9 +262,9 @@ func (d *driver) checkHostTotals() string {
 		return true
 	})
 	d.Volumes(func(v *logv1.ClusterVolume) bool {
-		of(v.NodeId).Allocated.DiskMib += reserve.VolumeMiB(v)
+		of(v.NodeId).Allocated.DiskMib += record.VolumeMiB(v)
 		for _, c := range v.Copies {
-			of(c.NodeId).Allocated.DiskMib += reserve.CopyMiB(v, c.SizeMib)
+			of(c.NodeId).Allocated.DiskMib += record.CopyMiB(v, c.SizeMib)
 		}
 		return true
 	})
@@ -411,7 +409,7 @@ func (d *driver) checkQueries() string {
 			return false
 		}
 		for _, v := range e.Verdicts {
-			waits := records.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
+			waits := record.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
 			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}

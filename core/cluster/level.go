@@ -3,15 +3,15 @@ package cluster
 import (
 	"errors"
 
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Level is the highest Settings.level that this code supports.
-const Level = policy.Level
+const Level = record.Level
 
 // ErrBehind means that a state requires a newer program.
 var ErrBehind = errors.New("this version of Blixard is older than the cluster")
@@ -32,7 +32,7 @@ func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 // raiseLevel raises the cluster's level to the highest that all members support. The level never
 // falls: a node that is downgraded later stops applying entries.
 func (tx *tx) raiseLevel() {
-	for n := range Find[*logv1.Node](tx.State, "", catalog.AtLevel(tx.meta.Settings.GetLevel())) {
+	for n := range Find[*logv1.Node](tx.State, "", index.AtLevel(tx.meta.Settings.GetLevel())) {
 		if !isRemnant(n) && !(mutant.On("ServersRaise") && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED) {
 			return
 		}

@@ -7,13 +7,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A host that does not respond is in one of three situations:
@@ -95,7 +93,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 	tx.raiseLevel()
 	tx.propagateNodeName(n)
 	for _, vm := range tx.placedOn(n.Id) {
-		if records.IsMigrating(vm) && records.IsStandbyOn(vm, n.Id) { // the migration must not switch to this node
+		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) { // the migration must not switch to this node
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.RemovedAsLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -117,15 +115,15 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		}
 		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 		why := text.GoneWithHost.With(n.Name)
-		if records.IsStandbyOn(vm, n.Id) {
+		if record.IsStandbyOn(vm, n.Id) {
 			tx.releaseStandby(copyVM(vm), n, why)
 			continue
 		}
-		if !vm.Deleting && owndisk.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
+		if !vm.Deleting && record.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
 			vm = clone(vm)
 			vm.Run = mutant.On("LostStartsAgain")
 			clearPause(vm)
-			owndisk.Lose(vm, n)
+			record.LoseDisks(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)
 		}
 		tx.releasePlacement(vm, n, why)
@@ -185,16 +183,16 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if why := s.Refused(n); why != "" {
 		return text.HostWithoutLease.With(n.Name, why)
 	}
-	why := text.HostSilent.With(n.Name, describe.SilentSince(n))
+	why := text.HostSilent.With(n.Name, record.DescribeSilence(n))
 	if n.Lost {
 		why += ", " + text.AndRemovedAsLost.With()
 	}
-	lease := records.EnforcedLease(vm, n)
+	lease := record.EnforcedLease(vm, n)
 	confirm := "; " + text.ConfirmOffEndsWait.With(n.Name)
 	switch {
 	case n.Host.Off:
 		return text.ConfirmedOff.With(why)
-	case !n.Lost && owndisk.WaitsForHost(vm):
+	case !n.Lost && record.WaitsForHost(vm):
 		why += "; " + text.DisksKeepItThere.With()
 		if s.isFencedFor(n, vm) {
 			return why
@@ -207,7 +205,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	}
 	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
 	why += "; " + text.MayRunUntilLease.With() + s.windowEndClause(n, long)
-	if owndisk.WaitsForHost(vm) {
+	if record.WaitsForHost(vm) {
 		return text.ThenStopped.With(why, confirm)
 	}
 	return text.ThenElsewhere.With(why, confirm)
@@ -219,5 +217,5 @@ func (s *State) windowEndClause(n *logv1.Node, long bool) string {
 	if t == nil {
 		return ""
 	}
-	return ", " + text.AboutTime.With(describe.Time(&timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}))
+	return ", " + text.AboutTime.With(record.DescribeTime(&timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}))
 }

@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -46,9 +44,9 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
 	}
 	if op.Server && tx.Voting().IsFull() {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, votes.MaxServers)
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)
 	}
-	if err := tx.addresses.CheckRoutes(name, ipam.JoiningRanges(op)); err != nil {
+	if err := tx.addresses.CheckRoutes(name, network.JoiningRanges(op)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	n := &logv1.Node{Id: tx.index, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
@@ -143,7 +141,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	n := copyNode(old)
 	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
 	if op.Start != 0 {
-		n.MachineAddresses = nettable.CleanAddresses(op.MachineAddresses, nil, tx.Site())
+		n.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
 	}
 	switch owner := tx.NodeAt(n.Address); {
 	case n.Address == old.Address:
@@ -166,15 +164,15 @@ func (tx *tx) resendAddress(n *logv1.Node) {
 	for _, v := range slices.Concat(tx.volumesOf(n.Id), tx.copiesOf(n.Id)) {
 		volumes = append(volumes, v.Name)
 	}
-	for range Find[*logv1.ArtifactRecord](tx.State, "", catalog.OnNode(n.Id)) { // the host of any copy may fetch an image from n
+	for range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(n.Id)) { // the host of any copy may fetch an image from n
 		volumes = tx.idx.Replicated.Keys()
 		break
 	}
 	tx.editReplicated(volumes, (*copies.Edit).Reorder)
-	for vm := range Find[*logv1.VM](tx.State, "", catalog.OnNode(n.Id)) {
+	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(n.Id)) {
 		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
 	}
-	for vm := range Find[*logv1.VM](tx.State, "", catalog.CallsPeers) {
+	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
 		for _, at := range sidesOf(vm) {
 			if at.p != nil {
 				tx.putAssignmentOn(clone(tx.VM(vm.Name)), copyNode(tx.Node(at.p.NodeId)))
@@ -229,7 +227,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 		tx.loseUnsearched()
 		n.Host.Unsearched = false
 	}
-	if op.Lost && op.Evict && rekey.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
+	if op.Lost && op.Evict && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
 	}
 	if op.Lost {
@@ -249,7 +247,7 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	tx.deleteRecord(nodeKey(id))
 	tx.deleteLocalUsers(id)
 	tx.raiseLevel()
-	for a := range Find[*logv1.ArtifactRecord](tx.State, "", catalog.OnNode(id)) {
+	for a := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
 		a = clone(a)
 		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
 		tx.putRecord(artifactKey(a.Digest), a)

@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -20,7 +20,7 @@ func TestSetAddressRecordsMovesAndStarts(t *testing.T) {
 	}
 	const server, host = FirstID, 2
 	first := &logv1.AddNodeOp{Name: "server", Address: "a", Server: true, Level: Level}
-	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: first}}})
+	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: first}}})
 	alone := s.HasOnly(server)
 	apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "host", Address: "h", Host: true, Level: Level}}})
 	if !alone || s.HasOnly(server) || s.HasOnly(host) || New().HasOnly(server) {

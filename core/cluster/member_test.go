@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -92,10 +92,10 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
 	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")
 	s.refuse(edited(op, fields{"Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
-	for i := 2; i < votes.MaxServers; i++ {
+	for i := 2; i < member.MaxServers; i++ {
 		wantEqual(t, s.accept(edited(op, fields{"Name": "ant", "AnyName": true})).GetNode().Name, fmt.Sprint("ant-", i))
 	}
-	s.refuse(op, codePrecondition, text.TooManyServers, votes.MaxServers)
+	s.refuse(op, codePrecondition, text.TooManyServers, member.MaxServers)
 	s.accept(nodeOp("cat", false, true))
 	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 	s.accept(op)

@@ -5,17 +5,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -96,7 +93,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
 	}
-	if op.Offline && owndisk.AreCopiedOffline(vm) {
+	if op.Offline && record.DisksMoveOffline(vm) {
 		return tx.migrateWithDisks(vm, to, op)
 	}
 	if op.Offline {
@@ -121,20 +118,20 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case records.IsMigrating(vm), vm.GetMigration().GetOther() != nil, records.IsMigratingOffline(vm):
-		return text.IsBeingMigrated.With(describe.Migration(vm)), text.WatchOrCancelMove.With(vm.Name)
-	case records.NeedsHost(vm):
+	case record.IsMigrating(vm), vm.GetMigration().GetOther() != nil, record.IsMigratingOffline(vm):
+		return text.IsBeingMigrated.With(record.DescribeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
+	case record.NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, !vm.Run, records.HasFinished(vm):
+	case p == nil, !vm.Run, record.HasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
-		return text.IsLeavingHost.With(p.Node, describe.WhyLeft(vm)), ""
+		return text.IsLeavingHost.With(p.Node, record.WhyLeft(vm)), ""
 	case p.Held:
 		return text.IsHeldStopped.With(p.Node), text.RestoreNodeFirst.With(p.Node)
 	case s.Unsettled(vm):
 		return text.NotSettled.With(), text.WaitUntilSettled.With()
 	case isUnresponsive(s.Node(p.NodeId)):
-		return text.HostSilent.With(p.Node, describe.SilentSince(s.Node(p.NodeId))), text.WaitForHost.With()
+		return text.HostSilent.With(p.Node, record.DescribeSilence(s.Node(p.NodeId))), text.WaitForHost.With()
 	}
 	return "", ""
 }
@@ -142,24 +139,24 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 // whyNotOffline returns why a VM cannot be stopped on its host and started on another, and how to
 // take its data there.
 func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
-	if !owndisk.StaysWithData(vm) {
+	if !record.StaysWithData(vm) {
 		return "", ""
 	}
-	if owndisk.AreCopiedOffline(vm) {
-		return owndisk.WhyTheyStay(vm)
+	if record.DisksMoveOffline(vm) {
+		return record.WhyDisksStay(vm)
 	}
 	why = text.DisksOnHost.With(vm.Placement.Node)
 	if obstacle, _ := s.whyNotLive(vm); obstacle == "" {
 		return why, text.MoveLiveWithDisks.With(vm.Name)
 	}
-	return why, owndisk.OfflineAdvice(vm)
+	return why, record.OfflineMoveAdvice(vm)
 }
 
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
 func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
-	offline := owndisk.OfflineAdvice(vm)
+	offline := record.OfflineMoveAdvice(vm)
 	p, st := vm.Placement, vm.GetStatus()
-	kind := hypervisor.Get(records.HypervisorOf(vm))
+	kind := hypervisor.Get(record.HypervisorOf(vm))
 	why, advice = vmspec.WhyNixNotLive(vm)
 	switch {
 	case kind == nil:
@@ -177,7 +174,7 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	case vm.Paused:
 		return text.IsPaused.With(), text.ResumeFirst.With(vm.Name)
 	case st.GetPhase() != logv1.Phase_PHASE_RUNNING:
-		return text.IsNotRunning.With(describe.Phase(st.GetPhase())), text.WaitOr.With(offline)
+		return text.IsNotRunning.With(record.DescribePhase(st.GetPhase())), text.WaitOr.With(offline)
 	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
@@ -185,20 +182,20 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 }
 
 func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
-	f := records.HypervisorFact(n, records.HypervisorOf(vm))
+	f := record.HypervisorFact(n, record.HypervisorOf(vm))
 	if f == nil {
 		return vmspec.NixBuilt(vm.Spec) // a Nix runner includes its hypervisor
 	}
-	return candidate.Capabilities(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
+	return placement.CapabilitiesOf(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
 }
 
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
 // and the same hypervisor with migration support.
 func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
-	n := candidate.ForPlacement(s.specNeed(vm.Spec), vm.Placement)
+	n := placement.NeedOf(s.specNeed(vm.Spec), vm.Placement)
 	n.DiskMiB += s.volumesSize(vm)
-	if k := hypervisor.Get(records.HypervisorOf(vm)); k != nil {
-		n.Accept = []schedule.Choice{candidate.Choice(k)}
+	if k := hypervisor.Get(record.HypervisorOf(vm)); k != nil {
+		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
 	}
 	n.Replicas = s.replicaPlaces(vm)
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
@@ -209,7 +206,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 // whyUnfitTarget returns why to can't be the target of the VM's live migration, ignoring capacity,
 // or "".
 func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
-	return cmp.Or(candidate.WhyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), candidate.WhyPortsConflict(vm, from, to))
+	return cmp.Or(placement.WhyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), placement.WhyPortsConflict(vm, from, to))
 }
 
 // liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
@@ -222,7 +219,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	if volumes := s.copySite().VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
 		less := need
 		for _, v := range volumes {
-			less.DiskMiB -= reserve.VolumeMiB(v)
+			less.DiskMiB -= record.VolumeMiB(v)
 		}
 		if id := r.ClaimAmong(copies.InSet(volumes[0]), vm, less, func(id uint64) bool { return s.copySite().HasCopiesOn(vm, id) && fits(id) }); id != 0 {
 			return s.Node(id)
@@ -233,7 +230,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 			return s.Node(id)
 		}
 	}
-	need.LiveClasses = candidate.NeededLiveClasses(vm, from)
+	need.LiveClasses = placement.NeededLiveClasses(vm, from)
 	return r.claimTarget(vm, need, to, fits)
 }
 
@@ -244,13 +241,13 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 	advice := text.FreeResources.With(vm.Name)
 	var unfit func(*logv1.Node) string
 	if live {
-		advice += "; " + owndisk.OfflineAdvice(vm)
+		advice += "; " + record.OfflineMoveAdvice(vm)
 		unfit = func(n *logv1.Node) string { return s.whyUnfitTarget(vm, from, n) }
 	}
 	if to == nil {
 		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost(vm, need, unfit), advice)
 	}
-	why := candidate.ObstacleTexts(s.hostFor(to.Id, need, vm.Uid), need, to, unfit)
+	why := placement.ObstacleTexts(s.hostFor(to.Id, need, vm.Uid), need, to, unfit)
 	if len(why) == 0 { // leaving VMs have claimed the capacity
 		why = append(why, text.RoomReserved.With())
 	}
@@ -278,7 +275,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	if op.ValidateOnly {
 		return vm
 	}
-	reserve.Add(target, o)
+	record.Reserve(target, o)
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
@@ -325,9 +322,9 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	switch {
 	case op.Id != 0 && m.GetId() != op.Id:
 		return refuse(code, text.MoveEnded, op.Name)
-	case records.IsMigratingOffline(vm):
+	case record.IsMigratingOffline(vm):
 		return refuse(code, text.MoveTooLateOffline, op.Name, m.From)
-	case !records.IsMigrating(vm):
+	case !record.IsMigrating(vm):
 		return refuse(code, text.NotMoving, op.Name)
 	case op.Expired:
 		if tx.meta.LoggedTime < m.Deadline {
@@ -369,7 +366,7 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 // node are modified, and the caller must store node.
 func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
-	reserve.Remove(node, m.Other)
+	record.Release(node, m.Other)
 	m.Other, m.EndTime = nil, tx.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""
@@ -402,7 +399,7 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
-	if r == nil || !records.IsMigrating(vm) || r.Id != m.Id {
+	if r == nil || !record.IsMigrating(vm) || r.Id != m.Id {
 		return
 	}
 	switch r.Step {
@@ -440,13 +437,13 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !records.IsMigrating(vm) {
+		if o.AssignmentRevision >= m.AssignmentRevision && !record.IsMigrating(vm) {
 			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
 	tightenLease(m.Other, m.AssignmentRevision, o)
-	if r := o.Migration; records.IsMigrating(vm) && r.GetId() == m.Id {
+	if r := o.Migration; record.IsMigrating(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 			tx.abortMigration(vm, n, r.Message)
@@ -478,7 +475,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
 	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() &&
 		tx.copySite().HasCopiesOn(old, to.GetId())
-	if !ready && !(mutant.On("SwitchUnchecked") && records.IsMigrating(old)) || op.Term != tx.term && !mutant.On("SwitchUnchecked") {
+	if !ready && !(mutant.On("SwitchUnchecked") && record.IsMigrating(old)) || op.Term != tx.term && !mutant.On("SwitchUnchecked") {
 		return nil
 	}
 	active := func(n *logv1.Node, p *logv1.Placement, epoch uint64) bool {
@@ -495,7 +492,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
 	tx.switchVolumes(vm, to)
 	tx.promoteVolumes(vm, to.Id)
-	owndisk.Move(vm, from)
+	record.MoveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)
 	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), tx.wallTime()
@@ -515,8 +512,8 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 // refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as
 // "paused".
 func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
-	if !records.IsMigrating(vm) {
+	if !record.IsMigrating(vm) {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, describe.Migration(vm), what)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, record.DescribeMigration(vm), what)
 }

@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -20,12 +20,12 @@ import (
 
 // StoppedForMigration reports whether a VM must not run, because its disks are being copied.
 func StoppedForMigration(vm *logv1.VM) bool {
-	return records.IsMigrating(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
+	return record.IsMigrating(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
 }
 
 // migrateWithDisks begins an offline move that copies the disks. A nil target means any host.
 func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
-	r, need := tx.newRoom(vm.Placement.NodeId), candidate.ForPlacement(tx.vmNeed(vm), vm.Placement)
+	r, need := tx.newRoom(vm.Placement.NodeId), placement.NeedOf(tx.vmNeed(vm), vm.Placement)
 	target := r.claimTarget(vm, need, to, nil)
 	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, need, false)

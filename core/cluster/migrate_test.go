@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -118,12 +118,12 @@ func (d *driver) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released strin
 		if !source && step == 0 {
 			o.Removed, released = true, "ack"
 		}
-		if n := d.Node(node); o.Migration.Id == m.Id && records.IsMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE &&
+		if n := d.Node(node); o.Migration.Id == m.Id && record.IsMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE &&
 			was != logv1.MigrationState_MIGRATION_STATE_CANCELLING {
 			d.moves.handed[m.Id] = d.moves.handed[m.Id] || source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
 			d.moves.loaded[m.Id] = d.moves.loaded[m.Id] || !source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED
 		}
-		if o.Removed && records.IsMigrating(vm) {
+		if o.Removed && record.IsMigrating(vm) {
 			released = "" // an unrequested removal releases nothing
 		}
 		d.sendReport(node, o)
@@ -164,7 +164,7 @@ func (d *driver) checkRightToRun(t *rapid.T) {
 		if p, o := vm.Placement, m.GetOther(); p != nil && o != nil && p.NodeId == o.NodeId {
 			t.Fatalf("%s has two placements on %s", vm.Name, p.Node)
 		}
-		if !records.IsMigrating(vm) && m.GetOther() == nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
+		if !record.IsMigrating(vm) && m.GetOther() == nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
 			t.Fatalf("the move of %s has nothing left, and does not end", vm.Name)
 		}
 		return true
@@ -616,7 +616,7 @@ func TestStopEndsOfflineMove(t *testing.T) {
 	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if records.IsMigratingOffline(d.VM("web")) {
+	if record.IsMigratingOffline(d.VM("web")) {
 		t.Error("the VM is stopped, and still on its way")
 	}
 }

@@ -5,11 +5,10 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A volume migrates live with the VM that writes it, if no other VM holds it. The volume's record
@@ -75,7 +74,7 @@ func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	v = clone(v)
 	if host != nil {
-		reserve.AddDisk(host, -int64(reserve.CopyMiB(v, copies.On(v, id).SizeMib)))
+		record.ReserveDisk(host, -int64(record.CopyMiB(v, copies.On(v, id).SizeMib)))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
 	tx.retryPending()
@@ -149,7 +148,7 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
 		case v.Replication != nil && len(v.Replication.SessionKey) == 0:
 			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
-		case records.IsVolumeMigrating(v):
+		case record.IsVolumeMigrating(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		}
 	}
@@ -159,7 +158,7 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 // volumesSize returns the space that a host reserves for the volumes in a VM's spec.
 func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 	for _, m := range vm.Spec.GetVolumes() {
-		mib += reserve.VolumeMiB(s.Volume(m.Volume))
+		mib += record.VolumeMiB(s.Volume(m.Volume))
 	}
 	return mib
 }
@@ -188,7 +187,7 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
-		reserve.AddDisk(target, int64(reserve.VolumeMiB(v)))
+		record.ReserveDisk(target, int64(record.VolumeMiB(v)))
 		tx.putRecord(volumeKey(v.Name), v)
 	}
 }

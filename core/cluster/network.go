@@ -7,10 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -27,11 +25,11 @@ func (s *State) Network(name string) *logv1.ClusterNetwork {
 func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, networkPrefix, "", f) }
 
 // Addresses returns the owners of addresses and published ports. The caller must not update the index.
-func (s *State) Addresses() *ipam.Index { return &s.addresses }
+func (s *State) Addresses() *network.Index { return &s.addresses }
 
 // Site returns the parts of a state that ranges, addresses and ports must not collide with.
-func (s *State) Site() ipam.Site {
-	return ipam.Site{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
+func (s *State) Site() network.Site {
+	return network.Site{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
 }
 
 func networkKey(name string) string { return networkPrefix + name }
@@ -50,7 +48,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	}
 	site := tx.Site()
 	site.Founder = tx.cmd.GetInit().GetNode()
-	spec, err := ipam.NewNetwork(op.Name, op.Spec, site)
+	spec, err := network.NewNetwork(op.Name, op.Spec, site)
 	if err == nil {
 		err = tx.addresses.CheckHostPorts(spec.HostPorts)
 	}
@@ -68,7 +66,7 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 	if old == nil {
 		return noNetwork(op.Name)
 	}
-	n, err := ipam.AllowHostPorts(old, op)
+	n, err := network.AllowHostPorts(old, op)
 	if err == nil && !op.Remove {
 		err = tx.addresses.CheckHostPorts(op.Ports)
 	}
@@ -101,11 +99,11 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
-	rules := ipam.PortRules{Network: s.Network, Node: s.Node, ReachingHosts: Find[*logv1.ClusterNetwork](s, "", catalog.ReachesHosts),
+	rules := network.PortRules{Network: s.Network, Node: s.Node, ReachingHosts: Find[*logv1.ClusterNetwork](s, "", index.ReachesHosts),
 		IsFloating: func(address string) bool { return s.FloatingAddress(address).GetVerified() }}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		err := service.CheckJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost)
+		err := network.CheckServiceJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost)
 		if err != nil && s.VM(vm.Name).GetSpec().GetService() != vm.Spec.Service {
 			return &logv1.Response{Error: err}
 		}
@@ -121,8 +119,8 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 }
 
 // NetworkTable returns the source of the table that all hosts get.
-func (s *State) NetworkTable() nettable.Source {
-	return nettable.Source{
+func (s *State) NetworkTable() network.TableSource {
+	return network.TableSource{
 		Meta: s.meta, DefaultNetwork: s.Network(vmspec.DefaultNetwork).GetSpec(),
 		Records: func(after uint64) iter.Seq[proto.Message] {
 			return func(yield func(proto.Message) bool) {
@@ -138,8 +136,8 @@ func (s *State) NetworkTable() nettable.Source {
 // recordHostNetwork stores a host's report in n, which the caller stores.
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
-	n.Host.Network = nettable.CleanReport(n, report, tx.Site())
-	for _, uid := range nettable.ChangedConflicts(old, n.Host.Network) {
+	n.Host.Network = network.CleanReport(n, report, tx.Site())
+	for _, uid := range network.ChangedConflicts(old, n.Host.Network) {
 		if vm := tx.VMByUID(uid); vm != nil { // watchers must see it, although the record has no conflicts
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))
 		}

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -31,13 +31,13 @@ func (f fixture) changeNetwork(host uint64, change func(*logv1.HostNetwork)) {
 
 // tableSince returns the change of the network table after a revision, or nil.
 func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
-	return s.NetworkTable().Page(&logv1.NetworkCursor{Rows: revision, Removals: revision}, nettable.PageRows).GetTable()
+	return s.NetworkTable().Page(&logv1.NetworkCursor{Rows: revision, Removals: revision}, network.PageRows).GetTable()
 }
 
 func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 	d := &driver{State: New()}
 	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, Level: Level, Routes: []string{"10.210.3.0/24"}}
-	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: founder}))
+	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: founder}))
 	wantEqual(t, d.Network("default").Spec.Cidr, "10.211.0.0/16")
 
 	s := newSite(t)
@@ -242,7 +242,7 @@ func BenchmarkNetworkTable(b *testing.B) {
 			for b.Loop() {
 				size = 0
 				cursor := &logv1.NetworkCursor{Rows: has, Removals: has}
-				for page := d.State.NetworkTable().Page(cursor, nettable.PageRows); page != nil; page = d.State.NetworkTable().Page(page.To, nettable.PageRows) {
+				for page := d.State.NetworkTable().Page(cursor, network.PageRows); page != nil; page = d.State.NetworkTable().Page(page.To, network.PageRows) {
 					size += len(logv1.Encode(page))
 				}
 			}

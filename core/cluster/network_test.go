@@ -9,7 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -255,7 +255,7 @@ func TestAttachmentsPerVMAreLimited(t *testing.T) {
 		w := networkInterface("lan")
 		w.Address = fmt.Sprintf("10.1.0.%d", i+10)
 		err := d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: imageSpec(w)}}}).GetError()
-		if i < ipam.MaxAttachments && err != nil || i >= ipam.MaxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
+		if i < network.MaxAttachments && err != nil || i >= network.MaxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
 			t.Fatal(i, err)
 		}
 	}

@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -31,10 +31,10 @@ func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	if got := New().specNeed(s).DiskMiB; got != 164 {
 		t.Errorf("needs %d MiB", got)
 	}
-	if a := records.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {
+	if a := record.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {
 		t.Errorf("artifacts %v", a)
 	}
-	if a := records.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
+	if a := record.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
 		t.Errorf("artifacts %v", a)
 	}
 }

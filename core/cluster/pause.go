@@ -3,8 +3,8 @@ package cluster
 import (
 	"cmp"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -32,7 +32,7 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.PausedForBackup, op.Name)
 	case vm.Paused == op.Paused:
 		return vmResponse(vm)
-	case records.IsMigrating(vm):
+	case record.IsMigrating(vm):
 		return tx.refuseIfMigrating(vm, "paused")
 	}
 	if why := tx.whyNotPausable(vm); op.Paused && why != "" {
@@ -87,7 +87,7 @@ func (s *State) whyUnsupported(vm *logv1.VM, c logv1.Capability) string {
 	}
 	node := s.Node(vm.GetPlacement().GetNodeId())
 	for _, f := range node.GetHost().GetFacts().GetHypervisors() {
-		if f.Hypervisor == h && !candidate.Capabilities(f).Has(hypervisor.Of(c)) {
+		if f.Hypervisor == h && !placement.CapabilitiesOf(f).Has(hypervisor.Of(c)) {
 			return text.HostHypervisorLacks.With(k.Name, node.Name, hypervisor.Name(c))
 		}
 	}

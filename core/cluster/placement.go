@@ -6,16 +6,13 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -39,10 +36,10 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.DiskMiB -= layers - layers*1000/uint64(s.layerOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
-	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), reserve.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
+	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), record.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
 	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
-	for _, p := range records.HostPorts(spec) {
-		n.Ports = append(n.Ports, candidate.Port(p))
+	for _, p := range record.HostPorts(spec) {
+		n.Ports = append(n.Ports, placement.PortOf(p))
 	}
 	for _, w := range spec.GetNetworks() {
 		if network := s.Network(w.GetNetwork()); network.GetSpec().GetBridge() != "" {
@@ -57,7 +54,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
 	}
 	for _, k := range vmspec.Kinds(spec, wants) {
-		n.Accept = append(n.Accept, candidate.Choice(k))
+		n.Accept = append(n.Accept, placement.ChoiceOf(k))
 	}
 	if len(n.Accept) == 0 { // a flake chooses its own hypervisor
 		n.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
@@ -72,7 +69,7 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	s.addVolumeNeeds(&n, vm.Spec, vm)
 	n.Only, n.Replicas = vm.Restore.GetNodeId(), s.replicaPlaces(vm)
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
-		n.Accept = []schedule.Choice{candidate.Choice(k)}
+		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
 		if vm.Runner.NeedsKvm {
 			n.Accept[0].KVM, n.Accept[0].Name = true, text.RunnerWithoutCPU.With()
 		}
@@ -112,7 +109,7 @@ func (s *State) candidates(ids iter.Seq[uint64], n schedule.Need) iter.Seq[*sche
 
 // hostFor returns a host, with the ports and devices of n that are available to the VM uid.
 func (s *State) hostFor(id uint64, n schedule.Need, uid string) *schedule.Host {
-	h := candidate.Host(s.Node(id), s.vcpuOvercommit())
+	h := placement.HostOf(s.Node(id), s.vcpuOvercommit())
 	s.fillPortsAndDevices(h, n, uid)
 	return h
 }
@@ -183,8 +180,8 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 			}
 		}
 	}
-	if records.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
-		if w := s.Node(vm.Migration.Wanted); w != nil && candidate.IsSchedulable(w) {
+	if record.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
+		if w := s.Node(vm.Migration.Wanted); w != nil && placement.IsSchedulable(w) {
 			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{s.hostFor(w.Id, n, "")}), n); ok {
 				return id, hv, ok
 			}
@@ -245,7 +242,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 			vm.Status.Reason, vm.Status.Message = NoHostCan, why
 		}
 		if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
-			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, describe.SilentSince(from))
+			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, record.DescribeSilence(from))
 		}
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
@@ -257,12 +254,12 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  logv1.Hypervisor(hv),
 		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB,
-		Ports: records.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
+		Ports: record.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
 	tx.bindDisks(vm)
-	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, owndisk.TiedToHost)
+	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, record.IsDiskTiedToHost)
 	tx.setTargetLease(vm, vm.Placement, node)
-	if records.IsMigratingOffline(vm) {
+	if record.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
 	vm.AssignmentRevision = tx.index
@@ -271,7 +268,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Message: text.PlacedUnreported.With(node.Name),
 	}
 	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec, vm) // volumes have their own reservations
-	reserve.Add(node, vm.Placement)
+	record.Reserve(node, vm.Placement)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
@@ -289,10 +286,10 @@ const NoHostCan = "NoHostCan"
 func (s *State) whyNoHostCan(n schedule.Need) string {
 	return s.hosts.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
 		node := s.Node(id)
-		h := candidate.Host(node, s.vcpuOvercommit())
+		h := placement.HostOf(node, s.vcpuOvercommit())
 		h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
 		for _, d := range n.Devices {
-			h.Devices[d.Kind] = len(reserve.OfKind(node.Host.Facts.GetDevices(), d.Kind))
+			h.Devices[d.Kind] = len(record.DevicesOfKind(node.Host.Facts.GetDevices(), d.Kind))
 		}
 		s.fillTakenPorts(h, n, "") // other VMs keep their ports
 		s.findTakenInterfaces(h, n, "")
@@ -307,7 +304,7 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	switch {
 	case s.hostCount <= 1:
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || owndisk.WaitsForHost(vm):
+	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || record.WaitsForHost(vm):
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	}
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
@@ -343,12 +340,12 @@ func (tx *tx) updateLeases() {
 // updateLease recomputes the target lease of a VM's placement on a host, if there is one.
 func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 	node := tx.Node(id)
-	want, p := tx.leaseFor(vm, node), records.PlacementOn(vm, id)
+	want, p := tx.leaseFor(vm, node), record.PlacementOn(vm, id)
 	if p == nil || want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
 		return
 	}
 	vm, node = clone(vm), clone(node)
-	tx.setTargetLease(vm, records.PlacementOn(vm, id), node)
+	tx.setTargetLease(vm, record.PlacementOn(vm, id), node)
 	tx.putAssignmentOn(vm, node)
 }
 
@@ -392,7 +389,7 @@ func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
 
 // putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
 func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
-	if !records.IsStandbyOn(vm, node.Id) {
+	if !record.IsStandbyOn(vm, node.Id) {
 		tx.putAssignment(vm, node)
 		return
 	}
@@ -405,9 +402,9 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 // releasePlacement ends the VM's active placement and frees its resources. A VM that is being
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
 func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
-	reserve.Remove(node, vm.Placement)
+	record.Release(node, vm.Placement)
 	if mutant.On("CreditTwice") && !vm.Run {
-		reserve.Remove(node, vm.Placement)
+		record.Release(node, vm.Placement)
 	}
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
@@ -420,8 +417,8 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
-	vm.Placement, vm.Deallocated = nil, !vm.Run || records.HasFinished(vm)
-	if records.IsMigratingOffline(vm) && !vm.Run {
+	vm.Placement, vm.Deallocated = nil, !vm.Run || record.HasFinished(vm)
+	if record.IsMigratingOffline(vm) && !vm.Run {
 		tx.endOffline(vm, nil)
 	}
 	dropOldHolds(vm)
@@ -441,7 +438,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
-	case records.HasFinished(vm):
+	case record.HasFinished(vm):
 		vm.Status, vm.RestartMark = last, nil
 	}
 	tx.putRecord(vmKey(vm.Name), vm)

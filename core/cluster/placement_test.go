@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -90,7 +90,7 @@ func TestDescribeHostsAbbreviates(t *testing.T) {
 	for want, names := range map[string][]string{
 		"a": {"a"}, "each of a and b": {"a", "b"}, "each of a, b and c": {"a", "b", "c"}, "each of a, b and 2 more": {"a", "b", "c", "d"},
 	} {
-		if got := text.Sentence(describe.Hosts(names)); got != want {
+		if got := text.Sentence(record.DescribeHosts(names)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -109,7 +109,7 @@ func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
 
 func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 	n := webScene(t, statelessSpec()).NodeByName("ant")
-	h := candidate.Host(edited(n, fields{"Host.Facts.SharesWhy": "why", "Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 9}}), 2500)
+	h := placement.HostOf(edited(n, fields{"Host.Facts.SharesWhy": "why", "Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 9}}), 2500)
 	wantEqual(t, h.Capacity, schedule.Resources{MilliCPU: 20_000, MemoryMiB: 8192, DiskMiB: 50_000})
 	wantEqual(t, h.Used, schedule.Resources{MilliCPU: 3000, MemoryMiB: 300, DiskMiB: 70})
 	wantEqual(t, *h.Full, schedule.Shortage{FreeMiB: 5, NeededMiB: 9})
@@ -120,15 +120,15 @@ func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 		"Cordoned": {"Cordoned": true}, "Suspect": {"Host.Suspect": true}, "Away": {"Host.Facts": nil}, "NoKVM": {"Host.Facts.Kvm.Usable": false},
 		"Nix": {"Host.Facts.Nix": true}, "Bridges": {"Host.Facts.Bridges": true}, "Shares": {"Host.Facts.Shares": true},
 	} {
-		h := candidate.Host(edited(n, change), 1000)
+		h := placement.HostOf(edited(n, change), 1000)
 		for flag, set := range map[string]bool{"Cordoned": h.Cordoned, "Suspect": h.Suspect, "Away": h.Away, "NoKVM": h.NoKVM, "Nix": h.Nix, "Bridges": h.Bridges, "Shares": h.Shares} {
 			if set != (flag == want) {
 				t.Errorf("%v: %s is %t", change, flag, set)
 			}
 		}
-		wantEqual(t, candidate.IsSchedulable(edited(n, change)), !h.Cordoned && !h.Suspect && !h.Away)
+		wantEqual(t, placement.IsSchedulable(edited(n, change)), !h.Cordoned && !h.Suspect && !h.Away)
 	}
-	wantEqual(t, candidate.Capabilities(&logv1.HypervisorFact{Hypervisor: 99}), 0)
+	wantEqual(t, placement.CapabilitiesOf(&logv1.HypervisorFact{Hypervisor: 99}), 0)
 }
 
 func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {

@@ -3,8 +3,7 @@ package cluster
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/command"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -27,7 +26,7 @@ func resourceSize(m proto.Message) int {
 
 // CheckQuota refuses a user's command that adds to a full state. A repeated request passes, to get its first answer.
 func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
-	if cmd.Credential == nil || !command.AddsData(cmd) {
+	if cmd.Credential == nil || !record.AddsData(cmd) {
 		return nil
 	}
 	role, used, quota := s.Principal(cmd.Credential).Role, s.resourceBytes>>20, userQuotaMiB
@@ -37,5 +36,5 @@ func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
 	if used < quota || s.recallAnswer(cmd) != nil {
 		return nil
 	}
-	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, describe.Role(role), quota)
+	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, record.DescribeRole(role), quota)
 }

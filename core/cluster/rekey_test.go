@@ -5,8 +5,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -27,9 +27,9 @@ func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
 	f.refuse(keys(), precondition, text.KeysChanged)
 	f.lastTx().deleteNodeRecord(server.Id)
 	f.refuse(early, precondition, text.KeysChanged)
-	wantEqual(t, rekey.Exposed(f.Authority()), true)
+	wantEqual(t, member.AreKeysExposed(f.Authority()), true)
 	f.accept(keys())
-	wantEqual(t, rekey.Exposed(f.Authority()), false)
+	wantEqual(t, member.AreKeysExposed(f.Authority()), false)
 
 	key := &logv1.HostKey{Vm: "web", PublicKey: "public", Encrypted: []byte("old secret")}
 	f.refuse(&logv1.SetHostKeyOp{Key: key}, precondition, text.KeysChanged)
@@ -71,13 +71,13 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 			s.lastTx().putRecord(vmKey(name), vm)
 		}
 		for _, op := range ops {
-			if got := permit.RightFor(s, commandOf(op)); (got == permit.ReachHost) != reaches {
+			if got := access.RightFor(s, commandOf(op)); (got == access.ReachHost) != reaches {
 				t.Errorf("%T{%[1]v} requires %s if the VM reaches its host: %v", op, got, reaches)
 			}
 		}
 	}
 	same := &logv1.AddContainerOp{Digest: own, Container: &logv1.ContainerConfig{References: []string{"web:latest", "mine:latest"}, Command: []string{"/web"}}}
-	wantEqual(t, permit.RightFor(s, commandOf(same)), permit.Edit)
+	wantEqual(t, access.RightFor(s, commandOf(same)), access.Edit)
 }
 
 func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
@@ -91,11 +91,11 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 		commandOf(&logv1.CreateVMOp{Name: "db"}), commandOf(&logv1.CloneSnapshotOp{Vm: "db"}), probing("169.254.169.254"), probing("10.0.0.1"),
 		withTagChange(&logv1.CreateVMOp{Name: "web"}, &logv1.TagChange{Annotations: map[string]string{"blixard/fleet": "prod"}}),
 	} {
-		if got := permit.RightFor(s, cmd); got != permit.ReachHost {
+		if got := access.RightFor(s, cmd); got != access.ReachHost {
 			t.Errorf("%v requires %s", cmd, got)
 		}
 	}
-	wantEqual(t, permit.RightFor(s, probing("10.1.2.3")), permit.Edit)
+	wantEqual(t, access.RightFor(s, probing("10.1.2.3")), access.Edit)
 }
 
 func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
@@ -116,15 +116,15 @@ func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
 	put("web", at("10.1.2.3"), at("10.1.2.4"))
 	put("approved", at("10.1.2.4"), at("10.1.2.4"))
 	put("app", &logv1.VMSpec{Devices: []*logv1.DeviceRequest{{}}}, &logv1.VMSpec{Secrets: []*logv1.SecretMount{{Secret: "earlier"}}})
-	for op, want := range map[proto.Message]permit.Right{
-		&logv1.UpdateVMOp{Name: "web", Spec: at("10.1.2.4")}:                                                permit.ReachHost,
-		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Networks: at("10.1.2.4").Networks}}: permit.ReachHost,
-		&logv1.RollbackVMOp{Name: "web"}:                                                                    permit.ReachHost,
-		&logv1.PutSecretOp{Name: "earlier", Replace: true}:                                                  permit.ReachHost,
-		&logv1.UpdateVMOp{Name: "approved", Merge: true, Spec: &logv1.VMSpec{Priority: 1}}:                  permit.Edit,
-		&logv1.RollbackVMOp{Name: "approved"}:                                                               permit.Edit,
+	for op, want := range map[proto.Message]access.Right{
+		&logv1.UpdateVMOp{Name: "web", Spec: at("10.1.2.4")}:                                                access.ReachHost,
+		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Networks: at("10.1.2.4").Networks}}: access.ReachHost,
+		&logv1.RollbackVMOp{Name: "web"}:                                                                    access.ReachHost,
+		&logv1.PutSecretOp{Name: "earlier", Replace: true}:                                                  access.ReachHost,
+		&logv1.UpdateVMOp{Name: "approved", Merge: true, Spec: &logv1.VMSpec{Priority: 1}}:                  access.Edit,
+		&logv1.RollbackVMOp{Name: "approved"}:                                                               access.Edit,
 	} {
-		if got := permit.RightFor(s, commandOf(op)); got != want {
+		if got := access.RightFor(s, commandOf(op)); got != want {
 			t.Errorf("%T{%[1]v} requires %s", op, got)
 		}
 	}
@@ -137,8 +137,8 @@ func TestEvictionOfAHostFromABackupReplacesTheKeysOnce(t *testing.T) {
 	s.index += RestoreGap - 1
 	wantAccepted(t, s.apply(&logv1.RestoreOp{NodeId: s.id("ant"), Node: nodeOp("ant", true, true)}))
 	s.accept(evictCmd("bee", false))
-	wantEqual(t, rekey.Exposed(s.Authority()), true)
+	wantEqual(t, member.AreKeysExposed(s.Authority()), true)
 	s.accept(&logv1.SetAuthorityOp{Authority: &logv1.Authority{Revision: s.Authority().GetRevision(), SecretId: []byte("new")}})
 	s.accept(evictCmd("cat", false))
-	wantEqual(t, rekey.Exposed(s.Authority()), false)
+	wantEqual(t, member.AreKeysExposed(s.Authority()), false)
 }

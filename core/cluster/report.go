@@ -1,14 +1,12 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
@@ -31,8 +29,8 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	tx.recordPrepared(op.NodeId, op.Prepared)
 	tx.applyVolumeNews(n, op.Volumes)
 	tx.applyKeepReport(n, op.SnapshotsKept, op.SnapshotsMissing)
-	if n.Host.Shutdown = epoch.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index); n.Host.Shutdown != old.Host.Shutdown {
-		kind, message := epoch.ShutdownEvent(n.Host.Shutdown)
+	if n.Host.Shutdown = member.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index); n.Host.Shutdown != old.Host.Shutdown {
+		kind, message := member.ShutdownEvent(n.Host.Shutdown)
 		tx.addEvent(kind, "", n.Name, message)
 		tx.retryPending()
 		if isUnresponsive(n) { // Shown then depends on the shutdown
@@ -66,11 +64,11 @@ func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
 // observeVM applies one observation to its VM. The caller must store the modified n.
 func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	vm := tx.VMByUID(o.Uid)
-	p := records.PlacementOn(vm, n.Id)
-	if p == nil || p.Epoch != n.Host.Epoch || !records.SameIncarnation(p.Incarnation, o.Incarnation) {
+	p := record.PlacementOn(vm, n.Id)
+	if p == nil || p.Epoch != n.Host.Epoch || !record.SameIncarnation(p.Incarnation, o.Incarnation) {
 		return
 	}
-	if records.IsStandbyOn(vm, n.Id) {
+	if record.IsStandbyOn(vm, n.Id) {
 		tx.observeStandby(n, vm, o)
 		return
 	}
@@ -82,7 +80,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		case vm.Deleting:
 			tx.releasePlacement(vm, n, text.HostDeletedIt.With())
 		case p.Leaving:
-			tx.releasePlacement(vm, n, text.HasLeft.With(n.Name, describe.WhyLeft(vm)))
+			tx.releasePlacement(vm, n, text.HasLeft.With(n.Name, record.WhyLeft(vm)))
 		}
 		return
 	}
@@ -96,7 +94,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	st := &logv1.VMStatus{
 		Phase: o.Phase, Reason: o.Reason, Message: o.Message, Attempt: o.Attempt,
 		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: tx.wallTime(), Sequence: o.Sequence,
-		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage, Replica: service.Observe(vm.Status, o),
+		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage, Replica: network.ObserveReplica(vm.Status, o),
 		Health: o.Health, HealthMessage: o.HealthMessage, Boot: o.Boot, LastFailure: vm.GetStatus().GetLastFailure(),
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, FromTemplate: o.FromTemplate,
 		AssignmentRevision: o.AssignmentRevision,
@@ -111,21 +109,21 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
 		tx.shrinkPlacement(vm, n)
 	}
-	if current && !vm.Deallocated && (!vm.Run || records.HasFinished(vm)) &&
+	if current && !vm.Deallocated && (!vm.Run || record.HasFinished(vm)) &&
 		o.Phase == logv1.Phase_PHASE_STOPPED {
 		dropOldHolds(vm) // the next start uses the newest spec
-		reserve.Deallocate(vm, n)
+		record.Deallocate(vm, n)
 		tx.retryPending()
 	}
 	if mutant.On("BalloonCredited") && o.MemoryMib != 0 && o.MemoryMib < vm.Placement.MemoryMib {
-		reserve.Remove(n, vm.Placement)
+		record.Release(n, vm.Placement)
 		vm.Placement.MemoryMib = o.MemoryMib
-		reserve.Add(n, vm.Placement)
+		record.Reserve(n, vm.Placement)
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || tx.copySite().AwaitsWriter(vm))
-	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
+	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || tx.copySite().AwaitsWriter(vm))
+	if record.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
 		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision
 	}
@@ -150,7 +148,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
 // may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
 func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
-	if records.IsMigrating(vm) {
+	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
 	vm.FinishedRun, vm.AssignmentRevision, n.Host.Revision = vm.RunGeneration, tx.index, tx.index
@@ -160,9 +158,9 @@ func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
 // modified vm and n.
 func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
-	reserve.Remove(n, vm.Placement)
+	record.Release(n, vm.Placement)
 	tx.resizePlacement(vm, nil)
-	reserve.Add(n, vm.Placement)
+	record.Reserve(n, vm.Placement)
 	dropOldHolds(vm)
 	tx.retryPending()
 }
@@ -171,12 +169,12 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 // the modified vm and n.
 func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
 	st := vm.Status
-	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !records.HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
+	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !record.HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
 		return
 	}
 	vm.Deleting, vm.Run = true, false
 	st.Reason, st.Message = "Deleting", text.DeletedAfterEnd.With(st.Message)
-	if records.IsMigrating(vm) {
+	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasDeleted.With())
 	}
 	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index

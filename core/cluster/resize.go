@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -49,7 +49,7 @@ func (s *State) describeResize(vm *logv1.VM) string {
 		return ""
 	}
 	var list []string
-	if m := describe.Memory(vm); m != "" {
+	if m := record.DescribeMemory(vm); m != "" {
 		list = append(list, text.MemoryIs.With(m))
 	}
 	history := s.History(vm.Name)

@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -25,7 +25,7 @@ func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
 		{600, 500, 400, "busy", clauses(ballooned, text.MemoryTargetBut.With(500, "busy"), text.MemoryAtNextStart.With(600))},
 	} {
 		vm := &logv1.VM{Spec: &logv1.VMSpec{MemoryMib: c.spec}, Status: &logv1.VMStatus{BootedMemoryMib: c.booted, MemoryMib: c.has, MemoryMessage: c.message}}
-		wantEqual(t, describe.Memory(vm), text.Sentence(c.want))
+		wantEqual(t, record.DescribeMemory(vm), text.Sentence(c.want))
 	}
 }
 

@@ -8,12 +8,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/command"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // VMs, nodes, volumes, networks, snapshots and images are resources. Each has a uid, a
@@ -75,7 +74,7 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 // checkPreconditions refuses a command whose if_uid or if_revision does not match, or whose labels
 // or annotations are invalid. The operation itself reports a missing resource.
 func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
-	kind, name := command.Subject(cmd)
+	kind, name := record.SubjectOf(cmd)
 	r := s.Resource(kind, name)
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
@@ -90,7 +89,7 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	if r != nil {
 		old = r.GetTags()
 	}
-	next := command.ApplyTags(old, cmd.Tags, 0)
+	next := record.ApplyTags(old, cmd.Tags, 0)
 	err := vmspec.ValidateLabels("labels", next.Labels)
 	if err == nil {
 		err = vmspec.ValidateAnnotations("annotations", next.Annotations)
@@ -120,7 +119,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 	}
 	tags := r.GetTags()
 	if tx.cmd.Tags != nil && !(mutant.On("LabelsForgotten") && tx.cmd.GetUpdateVm() != nil) {
-		tags = command.ApplyTags(tags, tx.cmd.Tags, tx.index)
+		tags = record.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
 	switch old := r.(type) {
 	case *logv1.VM:
@@ -217,7 +216,7 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	if vm == nil {
 		return nil, noVM(op.Name)
 	}
-	old := records.WrittenSpec(vm)
+	old := record.WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
 	if err == nil && replaces && ifRevision == 0 {
 		err = invalidField("revision", text.RevisionMissing)
@@ -240,7 +239,7 @@ func syncSpecLabels(vm *logv1.VM, old map[string]string, index uint64) {
 		return
 	}
 	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
-	vm.Tags = command.ApplyTags(vm.Tags, c, index)
+	vm.Tags = record.ApplyTags(vm.Tags, c, index)
 }
 
 // generateName returns an unused VM name that starts with prefix.

@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -110,7 +110,7 @@ func TestReadSpecTakesAVolume(t *testing.T) {
 	wantAccepted(t, d.createWithVolumes("web"))
 	vm := d.VM("web")
 	wantAccepted(t, d.requestVolume("data", 1, vm.Placement.Node))
-	spec := proto.CloneOf(records.WrittenSpec(vm))
+	spec := proto.CloneOf(record.WrittenSpec(vm))
 	spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
 	update := func(revision uint64) *logv1.Response {
 		return d.sendRequest(&logv1.Command{IfRevision: revision, Op: &logv1.Command_UpdateVm{
@@ -199,9 +199,9 @@ func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 		change(&logv1.TagChange{RemoveLabels: []string{"*"}, Labels: pairs{"b": "4"}}, &logv1.Tags{Labels: pairs{"b": "4"}, Annotations: pairs{"c": "3"}, LabelsRevision: first + 2})
 		wantAccepted(t, s.ignore(op))
 	}
-	wantEqual(t, maps.Equal(candidate.Labels(s.Node(s.ant)), pairs{"host": "ant", "b": "4"}), true)
+	wantEqual(t, maps.Equal(placement.HostLabels(s.Node(s.ant)), pairs{"host": "ant", "b": "4"}), true)
 	n := s.accept(withTagChange(&logv1.CordonOp{Name: "bee"}, &logv1.TagChange{Labels: pairs{"host": "own"}})).GetNode()
-	wantEqual(t, candidate.Labels(n)["host"], "own")
+	wantEqual(t, placement.HostLabels(n)["host"], "own")
 }
 
 func TestTagsAreValidatedWithTheExistingOnes(t *testing.T) {
@@ -266,5 +266,5 @@ func TestGeneratedNameIsUnused(t *testing.T) {
 }
 
 func TestWrittenSpecFallsBackToTheEffectiveOne(t *testing.T) {
-	wantProto(t, records.WrittenSpec(&logv1.VM{Spec: imageSpec()}), imageSpec())
+	wantProto(t, record.WrittenSpec(&logv1.VM{Spec: imageSpec()}), imageSpec())
 }

@@ -5,14 +5,12 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A restore starts the cluster's next generation from a backup. All changes after the backup are
@@ -52,7 +50,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	// Watchers and hosts may have seen changes that are now lost, so they must start over.
 	tx.meta.RemovedFloor, tx.meta.EventFloor, tx.meta.NetworkRevision = tx.index, tx.index, tx.index
 	if len(tx.Authority().GetSecretId()) > 0 {
-		tx.putRecord(caKey, rekey.Restore(tx.Authority()))
+		tx.putRecord(caKey, member.RestoreAuthority(tx.Authority()))
 	}
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool {
@@ -77,7 +75,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		if n.Host.Epoch != 0 { // the state of its VMs is unknown
 			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
 			n.Host.Lapsed, n.Host.SilentEarlier, n.Host.WindowStart = false, false, nil
-			epoch.ForgetRefusal(n.Host)
+			member.ForgetRefusal(n.Host)
 		}
 		if tx.meta.Unsettled && !mutant.On("OffSurvivesRestore") { // the machine may have been switched on since the backup
 			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)
@@ -118,12 +116,12 @@ func (tx *tx) resetVMsAfterRestore() {
 	})
 	for _, vm := range all {
 		vm = copyVM(vm)
-		if records.HasFinished(vm) {
+		if record.HasFinished(vm) {
 			vm.FinishedRun += generationGap
 		}
 		vm.RunGeneration += generationGap
 		vm.SpecGeneration += generationGap
-		if records.IsMigrating(vm) {
+		if record.IsMigrating(vm) {
 			tx.abortMigration(vm, nil, text.ClusterWasRestored.With())
 			vm.Migration.OutcomeUnknown = true
 		}
@@ -142,7 +140,7 @@ func (tx *tx) resetVMsAfterRestore() {
 func (tx *tx) propagateNodeName(n *logv1.Node) {
 	for _, vm := range tx.placedOn(n.Id) {
 		vm = clone(vm)
-		records.PlacementOn(vm, n.Id).Node = n.Name
+		record.PlacementOn(vm, n.Id).Node = n.Name
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	for _, v := range tx.volumesOf(n.Id) {
@@ -169,12 +167,12 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	case op.Node.GetLevel() < tx.meta.Settings.GetLevel():
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, tx.meta.Settings.GetLevel(), op.Node.GetLevel())
 	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && tx.Voting().IsFull():
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, votes.MaxServers)
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)
 	}
 	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
 	}
-	if err := tx.addresses.CheckRoutes(old.Name, ipam.JoiningRanges(op.Node)); err != nil {
+	if err := tx.addresses.CheckRoutes(old.Name, network.JoiningRanges(op.Node)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	n := clone(old)

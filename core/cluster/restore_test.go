@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -89,14 +89,14 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	}
 	s.refuse(edited(op, fields{"Generation": s.Meta().Generation}), codePrecondition, text.RejoinMember, s.Meta().Generation)
 	s.refuse(edited(op, fields{"Node.Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
-	for i := range votes.MaxServers - 2 {
+	for i := range member.MaxServers - 2 {
 		s.accept(edited(nodeOp(fmt.Sprint("s", i), true, false), fields{"Level": Level + 1}))
 	}
 	s.accept(op)
 	wantFields(t, s.accept(op).GetNode(), fields{"Address": "ant:2", "Server": serverJoining, "ServerSince": s.index - 1})
 	s.wantEvents(event{"NodeReadmitted", "", "ant", text.NodeReadmitted.With(7, text.At.With("ant:2"))})
 	op = edited(op, fields{"NodeId": s.id("bee"), "Node.Address": "bee:2"})
-	s.refuse(op, codePrecondition, text.RejoinAsHost, votes.MaxServers)
+	s.refuse(op, codePrecondition, text.RejoinAsHost, member.MaxServers)
 	wantFields(t, s.accept(edited(op, fields{"Node.Server": false})).GetNode(), fields{"Server": nil})
 	wantEqual(t, s.Settings().Level, Level+1)
 }

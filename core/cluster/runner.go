@@ -3,8 +3,8 @@ package cluster
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -26,11 +26,11 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 	if err := vmspec.ValidatePins(op.Pins); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := tx.checkArtifacts(records.InputArtifacts(nil, op.Pins)); resp != nil {
+	if resp := tx.checkArtifacts(record.InputArtifacts(nil, op.Pins)); resp != nil {
 		return resp
 	}
-	tx.addReferences(records.InputArtifacts(nil, op.Pins), +1)
-	tx.addReferences(records.InputArtifacts(nil, tx.meta.Pins), -1)
+	tx.addReferences(record.InputArtifacts(nil, op.Pins), +1)
+	tx.addReferences(record.InputArtifacts(nil, tx.meta.Pins), -1)
 	tx.meta.Pins = op.Pins
 	tx.addEvent("PinsSet", "", "", text.PinsSet.With())
 	return nil
@@ -155,8 +155,8 @@ func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string)
 func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Need) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
-		if n := s.Node(id); n != nil && candidate.IsSchedulable(n) {
-			h := candidate.Host(n, s.vcpuOvercommit())
+		if n := s.Node(id); n != nil && placement.IsSchedulable(n) {
+			h := placement.HostOf(n, s.vcpuOvercommit())
 			s.fillPortsAndDevices(h, need, "")
 			hosts = append(hosts, h)
 		}

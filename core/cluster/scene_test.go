@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -146,7 +146,7 @@ func clauses(list ...string) string { return strings.Join(list, "; ") }
 
 func (s scene) id(node string) uint64 { return s.NodeByName(node).Id }
 
-func (s scene) since(host string) string { return describe.SilentSince(s.NodeByName(host)) }
+func (s scene) since(host string) string { return record.DescribeSilence(s.NodeByName(host)) }
 
 // addVM creates a VM. As for a container image, the written spec does not describe what runs.
 func (s scene) addVM(name string, spec *logv1.VMSpec) *logv1.VM {

@@ -4,13 +4,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // The backup from which a cluster was restored may be out of date: the newest disks of a VM
@@ -40,7 +39,7 @@ var (
 func startDiskSearch(vm *logv1.VM) {
 	vm.SearchIncomplete = vm.SearchIncomplete && vm.Searching // the search of an earlier restore
 	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0 && !mutant.On("BackupIsBelieved"); vm.Searching {
-		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Missing = notFound
 			return d
 		})
@@ -64,9 +63,9 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 		tx.findVolume(n.Id, r)
 	}
 	for _, f := range op.LeftBehind {
-		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && owndisk.WaitsForHost(vm)) {
+		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && record.WaitsForHost(vm)) {
 			vm = copyVM(vm)
-			owndisk.RecordLeftBehind(vm, f, notFound)
+			record.RecordLeftBehind(vm, f, notFound)
 			tx.putRecord(vmKey(vm.Name), vm) // an old host gets all assignments with its next epoch
 		}
 	}
@@ -98,7 +97,7 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
 		vm.FailedMigration = max(vm.FailedMigration, index)
 	case !s.isInBackup(vm, f): // a start after the backup has created all disks
-		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Made = d.Made || d.Missing == notFound
 			return d
 		})
@@ -107,16 +106,16 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 
 // isInBackup reports whether the backup has the start that has written some files. An earlier search may have adopted it.
 func (s *State) isInBackup(vm *logv1.VM, f *logv1.FoundVM) bool {
-	return owndisk.IsKnown(s.meta, f.Incarnation) || records.SameIncarnation(vm.Placement.GetIncarnation(), f.Incarnation)
+	return record.IsKnownIncarnation(s.meta, f.Incarnation) || record.SameIncarnation(vm.Placement.GetIncarnation(), f.Incarnation)
 }
 
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
 // modified and stored. The VM has not been started since the restore.
 func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
-	if !vm.Searching && !tx.meta.Unsettled || !owndisk.HasNewestFiles(vm, n.Id, f) {
+	if !vm.Searching && !tx.meta.Unsettled || !record.HasNewestFiles(vm, n.Id, f) {
 		return
 	}
-	if records.IsStandbyOn(vm, n.Id) { // the backup was made before its move had ended
+	if record.IsStandbyOn(vm, n.Id) { // the backup was made before its move had ended
 		to := copyNode(tx.Node(n.Id)) // an earlier VM of the report may have changed the node
 		tx.releaseStandby(vm, to, text.MovedBeforeRestore.With(n.Name))
 		tx.putRecord(nodeKey(to.Id), to)
@@ -137,11 +136,11 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 		vm.Restore = nil
 	}
 	tx.foundVolumes(vm, n.Id, f)
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		switch uid := owndisk.ReportedUID(d, f); {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		switch uid := record.ReportedDiskUID(d, f); {
 		case uid != "":
 			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
-		case !owndisk.HasContent(d) && d.TakeOver == "" && f.HandedOver == 0: // the disk was never created
+		case !record.DiskHasContent(d) && d.TakeOver == "" && f.HandedOver == 0: // the disk was never created
 			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
 		}
 		return d
@@ -222,30 +221,30 @@ func (tx *tx) setVolumesAside(vm *logv1.VM) {
 // awaitsAllHosts reports whether the search for a VM's disks needs the report of each host. A VM that
 // allows new disks needs them only if it has left the host on which its disks were found.
 func awaitsAllHosts(vm *logv1.VM) bool {
-	return owndisk.WaitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
+	return record.WaitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
 }
 
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
 // only for its own host's report, and for the cluster to settle.
 func (tx *tx) endSearch() {
 	left := !tx.copySite().HasAllReports()
-	list := slices.DeleteFunc(slices.Collect(Find[*logv1.VM](tx.State, "", catalog.Searching)), func(vm *logv1.VM) bool {
+	list := slices.DeleteFunc(slices.Collect(Find[*logv1.VM](tx.State, "", index.Searching)), func(vm *logv1.VM) bool {
 		return left && (awaitsAllHosts(vm) || tx.meta.Unsettled || tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched())
 	})
 	for _, vm := range list {
 		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
 		vm.Searching = false
-		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) && !(mutant.On("HandedOverDiskCounts") && !vm.SearchIncomplete) {
 				d.Missing = olderCopy
 			}
 			switch {
 			case d.Missing == "":
-			case d.Missing == olderCopy && owndisk.WaitsForHost(vm): // a new uid makes the host set the outdated copy aside
+			case d.Missing == olderCopy && record.WaitsForHost(vm): // a new uid makes the host set the outdated copy aside
 				was := d
 				d = tx.newDisk(vm, was.Name)
 				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
-			case !owndisk.WaitsForHost(vm):
+			case !record.WaitsForHost(vm):
 				d = tx.newDisk(vm, d.Name)
 				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 			case !d.Made: // the disk was never created, or a host would have it
@@ -256,7 +255,7 @@ func (tx *tx) endSearch() {
 		if mayHaveMigratedAway(vm) && !vm.Deleting && !(mutant.On("HandedOverVolumeCounts") && !vm.SearchIncomplete) {
 			tx.setVolumesAside(vm)
 		}
-		for _, d := range owndisk.Missing(vm) {
+		for _, d := range record.MissingDisks(vm) {
 			tx.addEvent("DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		if vm.Placement == nil {
@@ -273,10 +272,10 @@ func (tx *tx) endSearch() {
 // loseUnsearched notes that a host was removed before it had reported what it has. The host may
 // have had any missing disk.
 func (tx *tx) loseUnsearched() {
-	for vm := range Find[*logv1.VM](tx.State, "", catalog.Searching) {
+	for vm := range Find[*logv1.VM](tx.State, "", index.Searching) {
 		vm = copyVM(vm)
 		vm.SearchIncomplete = true
-		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			if d.Missing == notFound {
 				d.Made, d.Missing = true, maybeLost
 			}

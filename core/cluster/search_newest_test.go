@@ -252,7 +252,7 @@ func TestRestoreDoesNotRepeatCloneThatHasRun(t *testing.T) {
 		s := newDiskSearch(t, d)
 		vm := copyVM(s.VM("web"))
 		vm.Placement, vm.Restore = nil, &logv1.RestoreFrom{Index: 800, NodeId: s.home, Clone: true}
-		s.insertRecord(vmKey("web"), record{msg: vm})
+		s.insertRecord(vmKey("web"), storedRecord{msg: vm})
 		found := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 900}, NeverRun: neverRun}
 		(&tx{State: s.State, index: s.index + 1}).foundVM(copyVM(vm), s.Node(s.home), found)
 		if got := s.VM("web").Restore != nil; got != neverRun {

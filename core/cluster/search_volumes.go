@@ -4,9 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -56,7 +54,7 @@ func (tx *tx) adoptOrphan(n *logv1.Node, r *logv1.VolumeReport) bool {
 }
 
 func (s *State) isUnboundSinceBackup(v *logv1.ClusterVolume) bool {
-	return v != nil && v.NodeId == 0 && owndisk.OriginOf(v.Uid).GetGeneration() < s.meta.Generation
+	return v != nil && v.NodeId == 0 && record.DiskOrigin(v.Uid).GetGeneration() < s.meta.Generation
 }
 
 // rebindVolume records that a volume is on another host, and moves its reservation.
@@ -67,12 +65,12 @@ func (tx *tx) rebindVolume(v *logv1.ClusterVolume, node uint64) {
 	}
 	if from := tx.Node(v.NodeId); from.GetHost() != nil {
 		from = copyNode(from)
-		reserve.AddDisk(from, -int64(reserve.VolumeMiB(v)))
+		record.ReserveDisk(from, -int64(record.VolumeMiB(v)))
 		from.Host.Revision, from.Host.WithdrawnRevision = tx.index, tx.index
 		tx.putRecord(nodeKey(from.Id), from)
 	}
 	v = clone(tx.Volume(v.Name))
-	reserve.AddDisk(to, int64(reserve.VolumeMiB(v)))
+	record.ReserveDisk(to, int64(record.VolumeMiB(v)))
 	v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, tx.index
 	tx.putRecord(volumeKey(v.Name), v)
 	tx.putRecord(nodeKey(to.Id), to)
@@ -81,10 +79,10 @@ func (tx *tx) rebindVolume(v *logv1.ClusterVolume, node uint64) {
 // findReplacedDisk marks a disk as missing if an unknown volume has its newer data, because the VM got copies after
 // the backup. The new uid makes hosts set older files aside.
 func (tx *tx) findReplacedDisk(r *logv1.VolumeReport) {
-	vm := tx.VMByUID(owndisk.OwnerOf(r))
-	old := owndisk.ReplacedBy(vm, r)
+	vm := tx.VMByUID(record.VolumeOwner(r))
+	old := record.DiskReplacedBy(vm, r)
 	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies ||
-		records.IsNewer(owndisk.OriginOf(old.Uid), owndisk.OriginOf(r.Uid)) { // an earlier restore has left the volume behind
+		record.IsNewer(record.DiskOrigin(old.Uid), record.DiskOrigin(r.Uid)) { // an earlier restore has left the volume behind
 		return
 	}
 	vm, d := copyVM(vm), tx.newDisk(vm, old.Name)

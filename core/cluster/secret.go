@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"fmt"
 
-	"github.com/blixard/blixard/core/rekey"
-	"github.com/blixard/blixard/core/secrets"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Secret returns the secret with a name, or nil.
@@ -26,9 +26,9 @@ func (s *State) Secrets() (list []*logv1.Secret) {
 }
 
 // SecretSite returns the queries about the use of secrets.
-func (s *State) SecretSite() secrets.Site {
+func (s *State) SecretSite() access.SecretSite {
 	secret := func(name string) *logv1.Secret { return s.Secret(name) }
-	return secrets.Site{Secret: secret, VM: s.VM, Mounting: s.usage.OfSecret, History: s.History, Fallback: s.fallbackGeneration}
+	return access.SecretSite{Secret: secret, VM: s.VM, Mounting: s.usage.OfSecret, History: s.History, Fallback: s.fallbackGeneration}
 }
 
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
@@ -42,7 +42,7 @@ func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 
 func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	site, old := tx.SecretSite(), tx.Secret(op.GetName())
-	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
+	if err := member.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next, err := site.Put(op, tx.cmd.Tags, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), tx.index, tx.wallTime())
@@ -57,11 +57,11 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	if next != old {
 		tx.putRecord(secretPrefix+op.Name, next)
 	}
-	return secrets.Response(next)
+	return access.SecretResponse(next)
 }
 
 func (tx *tx) resealSecret(op *logv1.ResealSecretOp) *logv1.Response {
-	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
+	if err := member.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if next := tx.SecretSite().Reseal(op); next != nil {
@@ -78,5 +78,5 @@ func (tx *tx) deleteSecret(name string) *logv1.Response {
 	}
 	tx.deleteRecord(secretPrefix + name)
 	tx.addEvent("SecretDeleted", "", "", text.SecretDeleted.With(name))
-	return secrets.Response(old)
+	return access.SecretResponse(old)
 }

@@ -1,12 +1,12 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/schedule"
-	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // otherReplicas returns the other VMs of a VM's service, as Shown does.
@@ -20,12 +20,12 @@ func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
 }
 
 func (s *State) replicaPlaces(vm *logv1.VM) []schedule.Replica {
-	return service.Places(s.otherReplicas(vm), func(id uint64) map[string]string { return candidate.Labels(s.Node(id)) })
+	return network.ReplicaPlaces(s.otherReplicas(vm), func(id uint64) map[string]string { return placement.HostLabels(s.Node(id)) })
 }
 
 // prepareLeave reports whether a drain may now stop a VM that is to run on another host.
 func (tx *tx) prepareLeave(vm *logv1.VM, r *room) bool {
-	relief := service.ReliefFor(vm, tx.otherReplicas(vm))
+	relief := network.ReliefFor(vm, tx.otherReplicas(vm))
 	if relief.Await != "" {
 		return false
 	}
@@ -50,7 +50,7 @@ func (tx *tx) prepareLeave(vm *logv1.VM, r *room) bool {
 // deleteStandIns deletes the stand-ins that are no longer needed.
 func (tx *tx) deleteStandIns() {
 	for _, name := range tx.addresses.StandIns() {
-		if of := tx.One(tx.VM(name).StandInFor); !service.NeedsStandIn(tx.VM(name), of.VM, of.Node) {
+		if of := tx.One(tx.VM(name).StandInFor); !network.NeedsStandIn(tx.VM(name), of.VM, of.Node) {
 			tx.deleteVM(&logv1.DeleteVMOp{Name: name})
 		}
 	}

@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -139,22 +139,22 @@ func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
 	asStarting := fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING}
 	s.observe("web", asServing)
 	s.observe("web", asStarting) // a restarted daemon
-	wantEqual(t, service.InService(s.VM("web")), true)
+	wantEqual(t, network.InService(s.VM("web")), true)
 	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
-	wantEqual(t, service.InService(s.VM("web")), false)
+	wantEqual(t, network.InService(s.VM("web")), false)
 	s.observe("web", asStarting, fields{"Attempt": 9})
-	wantEqual(t, service.InService(s.VM("web")), false)
+	wantEqual(t, network.InService(s.VM("web")), false)
 	s.observe("web", asServing, fields{"Attempt": 9})
-	wantEqual(t, service.InService(s.VM("web")), true)
+	wantEqual(t, network.InService(s.VM("web")), true)
 	s.suspect("ant", true)
-	wantEqual(t, service.InService(s.Shown(s.VM("web"))), false)
+	wantEqual(t, network.InService(s.Shown(s.VM("web"))), false)
 }
 
 func TestDrainAwaitsReportOfReturnedReplica(t *testing.T) {
 	s := webScene(t, replicaSpec("web"))
 	s.observe("web", asServing)
 	vm := edited(s.VM("web"), fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "HostReturned"})
-	wantEqual(t, service.ReliefFor(vm, nil).Await, "web")
+	wantEqual(t, network.ReliefFor(vm, nil).Await, "web")
 }
 
 // Seed 1288528: the drain still waited for a replica that was paused on another host.
@@ -195,7 +195,7 @@ func TestDryRunCountsReplicasThatItStops(t *testing.T) {
 func TestNewGuestAfterARestoreDoesNotInheritItsService(t *testing.T) {
 	old := &logv1.VMStatus{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_SERVING}
 	o := &logv1.Observation{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_STARTING}
-	wantEqual(t, service.Observe(old, o), old.Replica)
+	wantEqual(t, network.ObserveReplica(old, o), old.Replica)
 	o.SpecGeneration += generationGap
-	wantEqual(t, service.Observe(old, o), o.Replica)
+	wantEqual(t, network.ObserveReplica(old, o), o.Replica)
 }

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -209,7 +209,7 @@ func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 
 func TestSessionsAreLimited(t *testing.T) {
 	s := newSite(t)
-	for id := range uint64(retention.Current().OpenSessions - 1) {
+	for id := range uint64(record.CurrentLimits().OpenSessions - 1) {
 		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
 	}
 	s.accept(&logv1.SessionOp{})

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -20,7 +20,7 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500},
 		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000},
 	} {
-		if _, err := policy.Complete(given); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := record.CompleteSettings(given); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", want, err)
 		}
 	}
@@ -32,7 +32,7 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 }
 
 func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
-	defaults, _ := policy.Complete(nil)
+	defaults, _ := record.CompleteSettings(nil)
 	loose := &logv1.Settings{RenewMs: 100, LeaseMs: 180_000, LongLeaseMs: 86_400_000}
 	for field, c := range map[string]struct {
 		low, usual, high uint32
@@ -52,7 +52,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		for value, valid := range map[uint32]bool{c.low - 1: false, c.low: true, c.high: true, c.high + 1: false} {
 			given := edited(loose, fields{field: value})
 			given.LeaseMs = min(given.LeaseMs, given.LongLeaseMs-1)
-			got, err := policy.Complete(given)
+			got, err := record.CompleteSettings(given)
 			if valid {
 				wantFields(t, got, fields{field: value})
 			} else if err == nil || !strings.HasSuffix(err.Error(), "must be "+c.words) {
@@ -64,5 +64,5 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 }
 
 func TestWindowAllowsForDriftOfBothClocks(t *testing.T) {
-	wantEqual(t, policy.Window(&logv1.Settings{DriftPpm: 250_000, KillMs: 8000}, 30_000), (30/0.75+8)*1.25*1e9)
+	wantEqual(t, record.FenceWindow(&logv1.Settings{DriftPpm: 250_000, KillMs: 8000}, 30_000), (30/0.75+8)*1.25*1e9)
 }

@@ -3,10 +3,9 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -15,11 +14,11 @@ import (
 // immediately. A shorter one takes effect for each VM when its host acknowledges it.
 func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	old := tx.meta.Settings
-	next, err := policy.Merge(old, op.Settings)
+	next, err := record.MergeSettings(old, op.Settings)
 	if err != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(policy.InvalidError)))
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(record.InvalidSettingError)))
 	}
-	if policy.DescribeChanges(old, next) == "" {
+	if record.DescribeSettingChanges(old, next) == "" {
 		return settingsResponse(old)
 	}
 	if resp := tx.checkSettings(next); resp != nil {
@@ -40,7 +39,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if next.CatchUpMib != old.CatchUpMib {
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
-	tx.addEvent("SettingsChanged", "", "", policy.DescribeChanges(old, next))
+	tx.addEvent("SettingsChanged", "", "", record.DescribeSettingChanges(old, next))
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {
 		tx.updateLeases()
 	}
@@ -60,22 +59,22 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 		return next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
 	})
 	if len(short) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, describe.Names(short), text.Millis(next.RenewMs))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, record.DescribeNames(short), text.Millis(next.RenewMs))
 	}
 	if len(long) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, describe.Names(long), text.Millis(next.MaxVmLeaseMs))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, record.DescribeNames(long), text.Millis(next.MaxVmLeaseMs))
 	}
 	if next.VcpuOvercommitMilli >= old.VcpuOvercommitMilli {
 		return nil
 	}
 	for n := range s.Nodes {
-		if h := candidate.Load(n, uint64(next.VcpuOvercommitMilli)); h.Used.MilliCPU > h.Capacity.MilliCPU {
+		if h := placement.LoadOf(n, uint64(next.VcpuOvercommitMilli)); h.Used.MilliCPU > h.Capacity.MilliCPU {
 			full = append(full, n.Name)
 		}
 	}
 	if len(full) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow,
-			describe.Names(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
+			record.DescribeNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
 	}
 	return nil
 }

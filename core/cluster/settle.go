@@ -5,14 +5,12 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/policy"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // After a restore, a VM of the earlier generation may run on any machine, even one that is not in
@@ -35,7 +33,7 @@ func (s *State) Unsettled(vm *logv1.VM) bool {
 		return false
 	}
 	return !strings.HasPrefix(vm.Uid, strconv.FormatUint(s.meta.Generation, 10)+"-") ||
-		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !ipam.IsRouted(a) })
+		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !network.IsRouted(a) })
 }
 
 // Earlier reports whether the cluster is unsettled and a host is of the generation before.
@@ -49,7 +47,7 @@ func (s *State) Held(n *logv1.Node) string {
 	if !s.Earlier(n) {
 		return ""
 	}
-	return text.HeldUntilSettled.With(describe.Settling(s.meta))
+	return text.HeldUntilSettled.With(record.DescribeSettling(s.meta))
 }
 
 // recordOldLeases records the longest lease that an earlier generation can have granted, at a restore.
@@ -88,12 +86,12 @@ func (s *State) SettledAfter() int64 {
 		return s.LeastWindow(false)
 	}
 	if mutant.On("SettingsShortenRestore") {
-		return policy.Window(s.meta.Settings, max(s.baseLeaseMs(true), s.meta.Settings.GetMaxVmLeaseMs()))
+		return record.FenceWindow(s.meta.Settings, max(s.baseLeaseMs(true), s.meta.Settings.GetMaxVmLeaseMs()))
 	}
 	if mutant.On("RestoreTrustsKillTime") {
-		return policy.Window(s.meta.Settings, s.meta.OldLeaseMs)
+		return record.FenceWindow(s.meta.Settings, s.meta.OldLeaseMs)
 	}
-	return policy.Window(&logv1.Settings{KillMs: policy.MaxKillMs, DriftPpm: policy.MaxDriftPpm}, s.meta.OldLeaseMs)
+	return record.FenceWindow(&logv1.Settings{KillMs: record.MaxKillMs, DriftPpm: record.MaxDriftPpm}, s.meta.OldLeaseMs)
 }
 
 // OldHosts returns the hosts of the earlier generation: those that do not respond, and those that do.
@@ -171,7 +169,7 @@ func (tx *tx) loosenOldLeases() {
 	for _, old := range slices.Concat(silent, responding) {
 		for _, vm := range tx.placedOn(old.Id) {
 			vm = clone(vm)
-			p := records.PlacementOn(vm, old.Id)
+			p := record.PlacementOn(vm, old.Id)
 			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, max(p.LeaseMs, tx.meta.OldLeaseMs)
 			tx.putAssignmentOn(vm, copyNode(tx.Node(old.Id)))
 		}

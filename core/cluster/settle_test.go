@@ -3,8 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -33,12 +32,12 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s.ignore(edited(op, fields{"Term": 8}))
 	s.ignore(edited(op, fields{"WaitedNs": op.WaitedNs - 1, "Accounted": true}))
 	wantEqual(t, s.Meta().SettlesAbout, s.wall+1)
-	wantEqual(t, describe.Settling(s.Meta()), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(describe.Time(s.wallTime()))))
+	wantEqual(t, record.DescribeSettling(s.Meta()), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(record.DescribeTime(s.wallTime()))))
 	s.wantVM("web", fields{"Revision": revision})
 	s.apply(op)
 	s.wantEvent("ClusterSettled", "", "", text.ClusterSettled.With(7))
 	s.wantHost("web", "cat")
-	wantEqual(t, describe.Settling(s.Meta())+s.Held(s.NodeByName("ant")), "")
+	wantEqual(t, record.DescribeSettling(s.Meta())+s.Held(s.NodeByName("ant")), "")
 	s.ignore(op)
 	s.refuse(&logv1.ConfirmOldOffOp{}, codePrecondition, text.NothingToConfirm)
 }
@@ -58,7 +57,7 @@ func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
 	s.wantEvents(event{"HostOff", "", "bee", text.HostOff.With()}, confirmed)
 	s.accept(op)
 	s.wantEvents(confirmed)
-	wantEqual(t, describe.Settling(s.Meta()), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
+	wantEqual(t, record.DescribeSettling(s.Meta()), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
 
 	on := s.fork()
 	on.fence("bee", epochFenced)
@@ -88,7 +87,7 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	old := webScene(t, statelessSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 600_000}})
 	s := old.restored()
-	want := policy.Window(loosest, 600_000)
+	want := record.FenceWindow(loosest, 600_000)
 	wantEqual(t, s.SettledAfter(), want)
 
 	// Lower settings, a lost host and a second restore shorten nothing.
@@ -99,7 +98,7 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	wantEqual(t, s.restored().SettledAfter(), want)
 
 	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
-	wantEqual(t, s.restored().SettledAfter(), policy.Window(loosest, 20_000))
+	wantEqual(t, s.restored().SettledAfter(), record.FenceWindow(loosest, 20_000))
 }
 
 func TestHostThatIsOffInBackupNeedsConfirmation(t *testing.T) {
@@ -112,7 +111,7 @@ func TestHostThatIsOffInBackupNeedsConfirmation(t *testing.T) {
 func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
 	old := webScene(t, statefulSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}})
-	wantEqual(t, old.restored().SettledAfter(), policy.Window(loosest, 3_600_000))
+	wantEqual(t, old.restored().SettledAfter(), record.FenceWindow(loosest, 3_600_000))
 }
 
 func TestOwnLeaseStaysWithinSettings(t *testing.T) {

@@ -7,14 +7,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // Encode returns all records as a snapshot for Raft.
 func (s *State) Encode() *logv1.Snapshot {
 	out := &logv1.Snapshot{Records: make([]*logv1.Record, 0, s.records.Len())}
-	s.records.Scan(func(k string, r record) bool {
+	s.records.Scan(func(k string, r storedRecord) bool {
 		out.Records = append(out.Records, &logv1.Record{Key: []byte(k), Value: encodeRecord(r.msg)})
 		return true
 	})
@@ -23,7 +23,7 @@ func (s *State) Encode() *logv1.Snapshot {
 
 // Records calls f for every encoded record, in the order of the keys.
 func (s *State) Records(f func(key string, value []byte)) {
-	s.records.Scan(func(k string, r record) bool {
+	s.records.Scan(func(k string, r storedRecord) bool {
 		f(k, encodeRecord(r.msg))
 		return true
 	})
@@ -35,7 +35,7 @@ func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 	s := New()
 	type pair struct {
 		key string
-		rec record
+		rec storedRecord
 	}
 	var err error
 	var list []pair
@@ -45,7 +45,7 @@ func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 			err = e
 			break
 		}
-		list = append(list, pair{string(k), record{msg: m}})
+		list = append(list, pair{string(k), storedRecord{msg: m}})
 		if meta, ok := m.(*logv1.Meta); ok {
 			s.meta = meta // before the hosts: their order depends on the settings
 		}
@@ -61,7 +61,7 @@ func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 
 func encodeRecord(m proto.Message) []byte {
 	if vm, ok := m.(*logv1.VM); ok {
-		m = records.ShortenVM(vm)
+		m = record.ShortenVM(vm)
 	}
 	return logv1.Encode(m)
 }
@@ -116,7 +116,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
 	}
 	if vm, ok := m.(*logv1.VM); ok {
-		records.ExpandVM(vm)
+		record.ExpandVM(vm)
 	}
 	return m, nil
 }
@@ -124,6 +124,6 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 // AllRecords yields each record with its key, in the order of the keys. The records are read-only.
 func (s *State) AllRecords() iter.Seq2[string, proto.Message] {
 	return func(yield func(string, proto.Message) bool) {
-		s.records.Scan(func(key string, r record) bool { return yield(key, r.msg) })
+		s.records.Scan(func(key string, r storedRecord) bool { return yield(key, r.msg) })
 	}
 }

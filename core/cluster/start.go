@@ -3,9 +3,7 @@ package cluster
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -44,12 +42,12 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		return
 	}
 	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
-		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || records.IsMigratingOffline(vm) {
+		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || record.IsMigratingOffline(vm) {
 		return
 	}
 	// A disk that is missing, or that was written before, is the VM's data: its owner decides.
 	if len(o.MissingDisks) > 0 || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		return d.Missing != "" || d.WrittenBy != nil && !records.SameIncarnation(d.WrittenBy, p.Incarnation)
+		return d.Missing != "" || d.WrittenBy != nil && !record.SameIncarnation(d.WrittenBy, p.Incarnation)
 	}) {
 		return
 	}
@@ -64,7 +62,7 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 	}, need); !ok {
 		return
 	}
-	why := o.Reason + ": " + describe.FirstLine(o.Message)
+	why := o.Reason + ": " + record.FirstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
 	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
 	if k := len(vm.StartFailures); k > tx.retention.StartFailures {
@@ -79,14 +77,14 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 // needsHostToLeave reports whether a VM may leave only when its host confirms that it has never run.
 // A fence is not enough, because the VM may have started and written data.
 func needsHostToLeave(vm *logv1.VM) bool {
-	return vm.Placement.UnlessRun && !vm.Deleting && owndisk.WaitsForHost(vm)
+	return vm.Placement.UnlessRun && !vm.Deleting && record.WaitsForHost(vm)
 }
 
 // withdrawUnlessRun withdraws the order to leave after a restore, because the VM may have run since.
 // The host may also have deleted the unwritten disks, so they no longer count as made.
 func withdrawUnlessRun(vm *logv1.VM) {
 	vm.Placement.Leaving, vm.Placement.UnlessRun = false, false
-	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		d.Made, d.WrittenBy = false, nil
 		return d
 	})
@@ -114,7 +112,7 @@ func (s *State) whyAvoided(vm *logv1.VM, node uint64) string {
 
 // lossOf returns the loss of the host that a VM is placed on; nil if the host is not lost.
 func lossOf(vm *logv1.VM, n *logv1.Node) *logv1.HostLoss {
-	if !vm.Run || records.HasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if !vm.Run || record.HasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
 	return &logv1.HostLoss{Node: n.Name, Time: n.Host.SilentSince}

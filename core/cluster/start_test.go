@@ -6,8 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -69,7 +68,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
 		}
 		for _, disk := range vm.Disks {
-			if owndisk.HasContent(disk) || disk.Missing != "" {
+			if record.DiskHasContent(disk) || disk.Missing != "" {
 				t.Errorf("a disk that no guest has written is kept: %v", disk)
 			}
 		}
@@ -270,13 +269,13 @@ func TestNewestStartFailureOfEachHostIsKept(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVM("web", statefulSpec())
 	var old []*logv1.StartFailure
-	for i := range uint64(retention.Current().StartFailures) {
+	for i := range uint64(record.CurrentLimits().StartFailures) {
 		old = append(old, &logv1.StartFailure{NodeId: 50 + i})
 	}
 	s.editVM("web", fields{"StartFailures": old})
 	for range 2 {
 		s.observe("web", notStarted, fields{"Disks": nil})
-		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", retention.Current().StartFailures-1): s.now})
+		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", record.CurrentLimits().StartFailures-1): s.now})
 		s.observe("web")
 		s.wantVM("web", fields{"Placement.Leaving": false, "Placement.UnlessRun": false, "AssignmentRevision": s.index})
 	}

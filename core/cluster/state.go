@@ -6,21 +6,18 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/floating"
-	"github.com/blixard/blixard/core/hostindex"
-	"github.com/blixard/blixard/core/ipam"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/sorted"
-	"github.com/blixard/blixard/core/usage"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // State is the cluster's replicated state: one ordered table of immutable records, and indexes
 // derived from it. Only applying a log entry changes it.
 type State struct {
-	records *sorted.Map[string, record]
+	records *sorted.Map[string, storedRecord]
 	meta    *logv1.Meta
 
 	// hash is the sum of the records' hashes, maintained from the first call of Hash (hashing).
@@ -31,18 +28,18 @@ type State struct {
 	// key in parentheses concatenates its parts, with numbers in big-endian order, so a prefix selects a
 	// sorted range.
 	idx            indexes
-	addresses      ipam.Index
-	hosts          hostindex.Index
-	usage          usage.Index
-	catalog        catalog.Index
-	holders        floating.Index
+	addresses      network.Index
+	hosts          placement.Index
+	usage          index.Usage
+	catalog        index.Catalog
+	holders        network.FloatingIndex
 	hostCount      int
 	networkModes   [logv1.NetworkMode_NETWORK_MODE_ROOT + 1]int // how many nodes have reported each
 	eventBytes     int
 	resourceBytes  int // the sum of record.bytes
 	answerCount    int // the sum of idx.AnswerCounts
 	tombstoneCount int
-	retention      retention.Limits
+	retention      record.Limits
 	serversVersion uint64
 	rightsRevision uint64
 
@@ -51,7 +48,7 @@ type State struct {
 	trackChanges bool
 }
 
-type record struct {
+type storedRecord struct {
 	msg   proto.Message
 	hash  uint64 // set only if State.hashing
 	bytes int    // see resourceSize
@@ -102,9 +99,9 @@ func (c *Change) Value() []byte {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		records:      &sorted.Map[string, record]{},
+		records:      &sorted.Map[string, storedRecord]{},
 		meta:         &logv1.Meta{},
-		retention:    retention.Current(),
+		retention:    record.CurrentLimits(),
 		trackChanges: true,
 	}
 }
@@ -173,7 +170,7 @@ func getRecord[M proto.Message](s *State, key string) (m M) {
 }
 
 func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bool) {
-	s.records.Ascend(prefix+after, func(k string, r record) bool {
+	s.records.Ascend(prefix+after, func(k string, r storedRecord) bool {
 		if !strings.HasPrefix(k, prefix) {
 			return false
 		}
@@ -184,7 +181,7 @@ func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bo
 	})
 }
 
-func (s *State) insertRecord(key string, r record) {
+func (s *State) insertRecord(key string, r storedRecord) {
 	r.bytes = resourceSize(r.msg)
 	old, _ := s.records.Set(key, r)
 	s.resourceBytes += r.bytes - old.bytes
@@ -199,9 +196,9 @@ func (s *State) Hash() uint64 {
 	if s.hashing {
 		return s.hash
 	}
-	sum, sums := uint64(0), make(map[string]record, s.records.Len())
-	s.records.Scan(func(key string, r record) bool {
-		r.hash = records.Hash(key, encodeRecord(r.msg))
+	sum, sums := uint64(0), make(map[string]storedRecord, s.records.Len())
+	s.records.Scan(func(key string, r storedRecord) bool {
+		r.hash = record.Hash(key, encodeRecord(r.msg))
 		sum += r.hash
 		if s.trackChanges {
 			sums[key] = r

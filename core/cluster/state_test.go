@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -90,7 +90,7 @@ func TestFrozenStateIsNeverWritten(t *testing.T) {
 // The hashes of records are added up, so differences must not cancel each other.
 func TestEachBitOfARecordAffectsEachBitOfItsHash(t *testing.T) {
 	const samples, keyBytes = 400, 3
-	hash := func(b []byte) uint64 { return records.Hash(string(b[:keyBytes]), b[keyBytes:]) }
+	hash := func(b []byte) uint64 { return record.Hash(string(b[:keyBytes]), b[keyBytes:]) }
 	for _, size := range []int{keyBytes + 16, keyBytes + 15} {
 		flips := make([][64]int, 8*size)
 		for i := range samples {
@@ -110,5 +110,5 @@ func TestEachBitOfARecordAffectsEachBitOfItsHash(t *testing.T) {
 			}
 		}
 	}
-	wantEqual(t, records.Hash("ab", []byte("c")) == records.Hash("a", []byte("bc")), false)
+	wantEqual(t, record.Hash("ab", []byte("c")) == record.Hash("a", []byte("bc")), false)
 }

@@ -3,15 +3,15 @@ package cluster
 import (
 	"strings"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
 // A server may request everything, and a host only what its orders require.
-func (s *State) AllowedUse(u permit.Use) *logv1.Error {
+func (s *State) AllowedUse(u access.Use) *logv1.Error {
 	holder, target := s.Member(u.Holder), s.Member(u.Target)
 	switch {
 	case holder == nil || target == nil:
@@ -24,23 +24,23 @@ func (s *State) AllowedUse(u permit.Use) *logv1.Error {
 }
 
 // IssueTicket returns the ticket for a use at the leader's present time, or the refusal.
-func (s *State) IssueTicket(u permit.Use, now permit.LeaderTime) (*logv1.Ticket, *logv1.Error) {
+func (s *State) IssueTicket(u access.Use, now access.LeaderTime) (*logv1.Ticket, *logv1.Error) {
 	if err := s.AllowedUse(u); err != nil {
 		return nil, err
 	}
 	n := s.Member(u.Holder)
 	return &logv1.Ticket{
 		Holder:    &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Key: n.Key},
-		TargetKey: u.Target, Purpose: u.Purpose, Object: u.Object, Term: now.Term, Deadline: now.Logged + permit.Lifetime,
+		TargetKey: u.Target, Purpose: u.Purpose, Object: u.Object, Term: now.Term, Deadline: now.Logged + access.TicketLifetime,
 	}, nil
 }
 
 // hostNeeds reports whether the orders of a host require a request to the target.
-func (s *State) hostNeeds(host, target uint64, u permit.Use) bool {
+func (s *State) hostNeeds(host, target uint64, u access.Use) bool {
 	if mutant.On("TicketForAnyHost") {
 		host = target
 	}
-	o := permit.Orders{Preparations: s.Preparations(host)}
+	o := access.Orders{Preparations: s.Preparations(host)}
 	_, o.Assignments = s.Assignments(host, 0)
 	_, o.Volumes = s.VolumeOrders(host)
 	return o.Require(target, u)

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/placement"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -64,7 +64,7 @@ func evictCmd(name string, off bool) *logv1.Command {
 func TestHostMayReadOnlyTheImagesOfItsVMs(t *testing.T) {
 	d := newKeyedCluster(t, replaceableImageSpec())
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c")
-	for _, object := range []string{"", lock1, d.VM("web").Uid, permit.MigrationObject(d.VM("web").Uid, 0)} {
+	for _, object := range []string{"", lock1, d.VM("web").Uid, access.MigrationObject(d.VM("web").Uid, 0)} {
 		d.expectUses(t, object)
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
@@ -77,8 +77,8 @@ func TestOnlyTheSourceOfALiveMoveMaySend(t *testing.T) {
 	vm := d.VM("web")
 	move := fmt.Sprint(vm.Uid, "/", vm.Migration.Id)
 	d.expectUses(t, move, "a MIGRATION b")
-	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id+1))
-	d.expectUses(t, permit.MigrationObject("other", vm.Migration.Id))
+	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id+1))
+	d.expectUses(t, access.MigrationObject("other", vm.Migration.Id))
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c", "b IMAGE a", "b IMAGE c")
 	wantAccepted(t, d.requestCancel("web", false))
 	d.expectUses(t, move)
@@ -92,11 +92,11 @@ func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	d.reportBuilt(d.VM("web"), "/nix/store/a")
 	d.reportDisks("web")
 	vm := d.must(t, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: "b", Offline: true}}})
-	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
-	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id-1))
+	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
+	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id-1))
 	d.expectUses(t, "/nix/store/a", "b BUILD a")
 	wantAccepted(t, d.requestCancel("web", false))
-	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id))
+	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id))
 }
 
 func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
@@ -123,12 +123,12 @@ func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
 	}
 }
 
-func use(holder, target string, purpose logv1.Purpose, object string) permit.Use {
-	return permit.Use{Holder: holder, Target: target, Purpose: purpose, Object: object}
+func use(holder, target string, purpose logv1.Purpose, object string) access.Use {
+	return access.Use{Holder: holder, Target: target, Purpose: purpose, Object: object}
 }
 
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
-	d, now := newKeyedCluster(t, replaceableImageSpec()), permit.LeaderTime{Term: 3, Logged: 5e9}
+	d, now := newKeyedCluster(t, replaceableImageSpec()), access.LeaderTime{Term: 3, Logged: 5e9}
 	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
 	want := &logv1.Ticket{
 		Holder:    &logv1.Node{Id: d.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
@@ -138,7 +138,7 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	d.must(t, evictCmd("a", false))
-	for u, why := range map[permit.Use]string{
+	for u, why := range map[access.Use]string{
 		use("b", "c", image, "x"):            "no VM of b needs the image x at c",
 		use("a", "s", image, aKernel.Digest): "not a member",
 		use("s", "a", exec, "x"):             "not a member",
@@ -154,19 +154,19 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 	const build = logv1.Purpose_PURPOSE_BUILD
 	ticket := &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: build, Object: "x", Term: 3, Deadline: 100e9}
-	for _, u := range []permit.Use{
+	for _, u := range []access.Use{
 		use("c", "b", build, "x"), use("a", "c", build, "x"), use("b", "a", build, "x"), use("a", "b", build+1, "x"), use("a", "b", build, "y"),
 	} {
-		if err := permit.Check(ticket, u, permit.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
+		if err := access.CheckTicket(ticket, u, access.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
 			t.Errorf("%v: %v", u, err)
 		}
 	}
-	for now, valid := range map[permit.LeaderTime]bool{
+	for now, valid := range map[access.LeaderTime]bool{
 		{Term: 3, Logged: 100e9}: true, {Term: 3, Logged: 100e9 + 1}: false,
 		{Term: 3, Logged: 30e9, Age: 70e9}: true, {Term: 3, Logged: 30e9, Age: 70e9 + 1}: false,
 		{Term: 4}: false, {}: false, {Term: 1}: true, {Term: 2, Logged: 500e9, Age: 60e9}: true, {Term: 2, Age: 60e9 + 1}: false,
 	} {
-		err := permit.Check(ticket, use("a", "b", build, "x"), now)
+		err := access.CheckTicket(ticket, use("a", "b", build, "x"), now)
 		if (err == nil) != valid || err != nil && (err.Code != denied || err.Reason != "TicketExpired") {
 			t.Errorf("%+v: %v", now, err)
 		}
@@ -182,7 +182,7 @@ func TestEvictedHostKeepsItsVMsUntilTheFence(t *testing.T) {
 	if d.Member("a") != nil || d.VM("web").Placement.NodeId != id {
 		t.Fatalf("%v, %v", d.Member("a"), d.VM("web").Placement)
 	}
-	if d.requestCordon("a-lost", false); candidate.IsSchedulable(d.Node(id)) {
+	if d.requestCordon("a-lost", false); placement.IsSchedulable(d.Node(id)) {
 		t.Error("the evicted host gets new VMs")
 	}
 	if d.fenceHost(id, false); d.Node(id) != nil || d.VM("web").Placement.NodeId == id {

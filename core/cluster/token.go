@@ -3,12 +3,12 @@ package cluster
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -27,7 +27,7 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 	if op.GetAuthority() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-	a, err := rekey.Replace(tx.Authority(), op.Authority, tx.Node, tx.index)
+	a, err := member.ReplaceKeys(tx.Authority(), op.Authority, tx.Node, tx.index)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -39,7 +39,7 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 
 // exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
 func (tx *tx) exposeKeys(n *logv1.Node) {
-	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
+	tx.putRecord(caKey, member.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
 	if mutant.On("EvictionKeepsTokens") {
 		return
 	}
@@ -111,7 +111,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		t.Name, t.Role = op.Name, op.Role
 	}
 	tx.putRecord(tokenPrefix+t.Hash, t)
-	tx.addEvent("TokenCreated", "", "", describe.Token(t))
+	tx.addEvent("TokenCreated", "", "", record.DescribeToken(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
 }
 
@@ -120,7 +120,7 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	tx.addEvent("TokenRevoked", "", "", describe.Token(deleted[0]))
+	tx.addEvent("TokenRevoked", "", "", record.DescribeToken(deleted[0]))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 

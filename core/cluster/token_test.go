@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -71,7 +71,7 @@ func TestTokenIsValidUntilItsDeadline(t *testing.T) {
 	for late := range uint64(2) {
 		s.setNextTime(later.Deadline + late)
 		s.apply(&logv1.PlaceOp{})
-		wantEqual(t, s.Allowed(&logv1.Credential{Key: "key", Token: later.Hash}, permit.Join) == nil, late == 0)
+		wantEqual(t, s.Allowed(&logv1.Credential{Key: "key", Token: later.Hash}, access.Join) == nil, late == 0)
 	}
 }
 

@@ -4,9 +4,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/floating"
-	"github.com/blixard/blixard/core/nettable"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -60,8 +59,8 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	old := getRecord[proto.Message](tx.State, key)
 	tx.touchDrains(old)
 	tx.touchDrains(m)
-	tx.holdersChanged = tx.holdersChanged || floating.Affects(old, m)
-	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
+	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, m)
+	if network.StampRow(old, m, tx.meta.GetApplied()); network.RowRevision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	tx.storeRecord(key, m)
@@ -69,9 +68,9 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 
 func (tx *tx) storeRecord(key string, m proto.Message) {
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
-	r := record{msg: m}
+	r := storedRecord{msg: m}
 	if tx.hashing {
-		r.hash = records.Hash(key, c.Value())
+		r.hash = record.Hash(key, c.Value())
 	}
 	tx.insertRecord(key, r)
 	if tx.trackChanges {
@@ -89,8 +88,8 @@ func (tx *tx) deleteRecord(key string) {
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
 	tx.reindexRecord(key, old.msg, nil)
-	tx.holdersChanged = tx.holdersChanged || floating.Affects(old.msg, nil)
-	if nettable.Revision(old.msg) != 0 {
+	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old.msg, nil)
+	if network.RowRevision(old.msg) != 0 {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	if tx.trackChanges {

@@ -5,16 +5,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/layers"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
@@ -112,7 +110,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = grown
 	}
-	next = layers.Change{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
+	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
 	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
@@ -179,7 +177,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
 	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) && !mutant.On("EqualSpecIsNew") {
-		if !c.validateOnly && !logv1.Equal(records.WrittenSpec(old), records.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
+		if !c.validateOnly && !logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
 			tx.putRecord(vmKey(old.Name), old)
 		}
@@ -220,7 +218,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return resp
 	}
 	copies.DateHolds(vm.Volumes, old)
-	if vm.Run && !records.HasFinished(vm) { // the new policy may restart a VM that has finished
+	if vm.Run && !record.HasFinished(vm) { // the new policy may restart a VM that has finished
 		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
@@ -233,13 +231,13 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return vmResponse(vm)
 	}
 	tx.storeVolumeCopies(vm, edits, append(c.volumes, own...))
-	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.setHistory(vm.Name, records.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
-	tx.addReferences(records.InputArtifacts(old.Spec, old.Pins), -1)
+	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.setHistory(vm.Name, record.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
+	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
 	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {
 		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
-		if records.NeedsHost(vm) {
+		if record.NeedsHost(vm) {
 			tx.placeVM(vm)
 		} else {
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -266,17 +264,17 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
-	if p.Devices = reserve.DevicesForSpec(vm); atLeast != nil {
+	if p.Devices = record.DevicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
-	if p.Ports = records.UnionPorts(records.HostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
-		reserve.Trim(vm)
+	if p.Ports = record.UnionPorts(record.HostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
+		record.TrimReservation(vm)
 	}
 }
 
 // checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
 func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv1.Response {
-	h := candidate.Host(node, s.vcpuOvercommit())
+	h := placement.HostOf(node, s.vcpuOvercommit())
 	p := vm.Placement
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
@@ -286,7 +284,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	var why []string
 	n := s.specNeed(spec)
 	if vm.Deallocated {
-		n.DiskMiB = reserve.KeptDiskMiB(spec, n.DiskMiB)
+		n.DiskMiB = record.KeptDiskMiB(spec, n.DiskMiB)
 	}
 	s.addVolumeNeeds(&n, spec, nil)
 	if s.fillPortsAndDevices(h, n, vm.Uid); vm.Deallocated { // admitStart decides about these
@@ -310,7 +308,7 @@ func (s *State) History(name string) []*logv1.Generation {
 func (tx *tx) setHistory(name string, list []*logv1.Generation) {
 	before := tx.History(name)
 	for _, g := range list {
-		tx.addReferences(records.InputArtifacts(g.Spec, g.Pins), +1)
+		tx.addReferences(record.InputArtifacts(g.Spec, g.Pins), +1)
 	}
 	if len(list) > 0 {
 		tx.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
@@ -318,7 +316,7 @@ func (tx *tx) setHistory(name string, list []*logv1.Generation) {
 		tx.deleteRecord(historyKey(name))
 	}
 	for _, g := range before {
-		tx.addReferences(records.InputArtifacts(g.Spec, g.Pins), -1)
+		tx.addReferences(record.InputArtifacts(g.Spec, g.Pins), -1)
 	}
 }
 

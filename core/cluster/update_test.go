@@ -8,9 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -177,7 +175,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	for i := range 9 {
 		vm = d.must(t, updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500)))
 	}
-	if h := d.History("web"); len(h) != retention.Current().Generations+1 { // and the one that runs
+	if h := d.History("web"); len(h) != record.CurrentLimits().Generations+1 { // and the one that runs
 		t.Fatal(len(h))
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
@@ -324,7 +322,7 @@ func TestUpdateRefusals(t *testing.T) {
 
 	s.reportRunning("web")
 	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
-	refuseAll(codePrecondition, text.BusyMoving, "web", describe.Migration(vm), "changed")
+	refuseAll(codePrecondition, text.BusyMoving, "web", record.DescribeMigration(vm), "changed")
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
 	s.accept(updateCmd("web", imageSpec()))
@@ -440,7 +438,7 @@ func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 	s.runVM("web", large)
 	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
 	s.reportRunning("web")
-	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": records.HostPorts(small)})
+	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": record.HostPorts(small)})
 }
 
 func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
@@ -464,7 +462,7 @@ func TestUpdateLetsADrainContinue(t *testing.T) {
 	s.runVM("web", onHost("ant", imageSpec()))
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.accept(updateCmd("web", imageSpec()))
-	wantEqual(t, s.VM("web").Placement.Leaving || records.IsMigrating(s.VM("web")), true)
+	wantEqual(t, s.VM("web").Placement.Leaving || record.IsMigrating(s.VM("web")), true)
 }
 
 func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {

@@ -4,11 +4,11 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -96,7 +96,7 @@ func (tx *tx) putUser(event string, u *logv1.User) *logv1.Response {
 	if u.Role != logv1.Role_ROLE_ADMIN {
 		tx.revokeTokensOf(u)
 	}
-	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, describe.Role(u.Role)))
+	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, record.DescribeRole(u.Role)))
 	return userResponse(u)
 }
 
@@ -130,7 +130,7 @@ func ActsAtNode(principal, node string) bool {
 // deleteLocalUsers deletes the roles at a removed node. Their tokens are used on other machines,
 // so only loseNode revokes them.
 func (tx *tx) deleteLocalUsers(node uint64) {
-	for u := range Find[*logv1.User](tx.State, "", catalog.OnNode(node)) {
+	for u := range Find[*logv1.User](tx.State, "", index.OnNode(node)) {
 		tx.deleteRecord(userPrefix + u.Name)
 	}
 }

@@ -6,12 +6,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/catalog"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // All records that a State returns are shared, and must not be modified.
@@ -65,7 +64,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm.Status.Reason, vm.Status.Message = "HostRefused", text.HostWithoutLease.With(n.Name, refused)
 		return vm
 	}
-	vm.Status.Message = text.HostSilentBefore.With(n.Name, describe.SilentSince(n), describe.Phase(st.GetPhase()))
+	vm.Status.Message = text.HostSilentBefore.With(n.Name, record.DescribeSilence(n), record.DescribePhase(st.GetPhase()))
 	return vm
 }
 
@@ -110,9 +109,9 @@ func (s *State) VMs(after string, f func(*logv1.VM) bool) {
 
 // Find yields the records of type M that have all terms, and whose name comes after the given one, by ascending name.
 // The name of an image is its digest. At least one term is required.
-func Find[M proto.Message](s *State, after string, terms ...catalog.Term) iter.Seq[M] {
+func Find[M proto.Message](s *State, after string, terms ...index.Term) iter.Seq[M] {
 	return func(yield func(M) bool) {
-		catalog.Find[M](&s.catalog, after, terms...)(func(key string) bool { return yield(getRecord[M](s, key)) })
+		index.Find[M](&s.catalog, after, terms...)(func(key string) bool { return yield(getRecord[M](s, key)) })
 	}
 }
 
@@ -184,5 +183,5 @@ func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 // PlacedAs reports whether a host has the right to run a VM as that incarnation. A deallocated VM may not run.
 func (s *State) PlacedAs(node uint64, uid string, i *logv1.Incarnation) bool {
 	vm := s.VMByUID(uid)
-	return vm.GetPlacement().GetNodeId() == node && records.SameIncarnation(vm.Placement.Incarnation, i) && (!vm.Deallocated || mutant.On("StoppedInBackupRunsOn"))
+	return vm.GetPlacement().GetNodeId() == node && record.SameIncarnation(vm.Placement.Incarnation, i) && (!vm.Deallocated || mutant.On("StoppedInBackupRunsOn"))
 }

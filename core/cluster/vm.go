@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/blixard/blixard/core/command"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -49,7 +46,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	vm := &logv1.VM{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
-		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: command.PowerOrder(nil, tx.index, nil, op.AwaitClient),
+		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
 	if mutant.On("UidByName") {
 		vm.Uid = "1-" + op.Name
@@ -94,7 +91,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	tx.storeVolumeCopies(vm, edits, append(volumes, own...))
 	tx.subjectVM = vm
 	vm.Pins = tx.pinsFor(vm.Spec)
-	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
 	if vm.Run {
 		tx.placeVM(vm)
@@ -163,7 +160,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
-	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
+	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
 	if mutant.On("AnonymousDeletion") {
 		vm.DeletedBy = ""
 	}
@@ -176,7 +173,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	tx.retryDrains()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	vm.KeepDisks = op.KeepDisks && !mutant.On("KeepDisksIgnored")
-	if records.IsMigrating(vm) {
+	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
@@ -199,7 +196,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (tx *tx) dropVM(vm *logv1.VM) {
-	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), -1)
+	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), -1)
 	if !mutant.On("HistoryIsKept") {
 		tx.setHistory(vm.Name, nil)
 	}
@@ -208,7 +205,7 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
 	kept := vm.KeepDisks && len(vm.Disks) > 0
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm), KeptDisks: kept})
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: record.FinalExitCode(vm), KeptDisks: kept})
 	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 
@@ -232,7 +229,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-	if vm.Run == op.Run && !op.Restart && !(op.Run && (records.HasEnded(vm) || len(op.NewDisks)+len(owndisk.Missing(vm)) > 0)) &&
+	if vm.Run == op.Run && !op.Restart && !(op.Run && (record.HasEnded(vm) || len(op.NewDisks)+len(record.MissingDisks(vm)) > 0)) &&
 		(op.Run || op.StopGraceMs == nil) {
 		return vmResponse(vm)
 	}
@@ -245,7 +242,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 			return resp
 		}
 	}
-	vm.Run, vm.PowerOrder = op.Run, command.PowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
+	vm.Run, vm.PowerOrder = op.Run, record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
 	kind, what := "VMStopOrdered", text.StopOrdered.With()
 	switch {
 	case op.Restart:
@@ -268,11 +265,11 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if op.Restart || op.Run {
 		vm.RunGeneration++
 		vm.HostLoss, vm.StartFailures = nil, nil
-		if records.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
+		if record.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
 		}
 	}
-	if records.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
+	if record.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
 		tx.abortMigration(vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
 	}
 	switch {
@@ -282,7 +279,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	case op.Run:
 		tx.placeVM(vm)
 	default:
-		if records.IsMigratingOffline(vm) {
+		if record.IsMigratingOffline(vm) {
 			tx.endOffline(vm, nil)
 		}
 		vm.Deallocated = true

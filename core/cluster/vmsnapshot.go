@@ -6,13 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -147,7 +145,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		return cannot(text.DoesNotRun.With(), text.StartAndWait.With(op.Vm))
 	case vm.Restore != nil:
 		return cannot(text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
-	case records.HasOpenMigration(vm):
+	case record.HasOpenMigration(vm):
 		return cannot(text.IsMoving.With(), text.WaitForMove.With())
 	case vm.Placement.Leaving:
 		return cannot(text.IsLeaving.With(), text.WaitUntilElsewhere.With())
@@ -176,7 +174,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
 		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation,
 	}
-	tx.addReferences(records.SpecArtifacts(spec), +1)
+	tx.addReferences(record.SpecArtifacts(spec), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(snapshotKey(p.Name), p)
@@ -204,7 +202,7 @@ func (s *State) whyNoSnapshot(vm *logv1.VM) string {
 // accountSnapshot adds a snapshot's disk space times sign (+1 or -1) to the allocation of node.
 func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int64) {
 	if node.GetHost() != nil {
-		reserve.AddDisk(node, sign*int64(p.DiskMib))
+		record.ReserveDisk(node, sign*int64(p.DiskMib))
 	}
 }
 
@@ -261,7 +259,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 		for _, vm := range list {
 			names = append(names, vm.Name)
 		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, describe.Names(names))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, record.DescribeNames(names))
 	}
 	p := clone(old)
 	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
@@ -285,7 +283,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 // allocation is reduced and the caller stores it.
 func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	tx.accountSnapshot(node, p, -1)
-	tx.addReferences(records.SpecArtifacts(p.Spec), -1)
+	tx.addReferences(record.SpecArtifacts(p.Spec), -1)
 	tx.deleteRecord(snapshotKey(p.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
@@ -426,7 +424,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 			where = text.IsOn.With(n.Name)
 		}
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
-	case records.HasOpenMigration(vm):
+	case record.HasOpenMigration(vm):
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.Placement.Leaving:
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, text.IsLeavingIt.With())
@@ -441,7 +439,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: true, NodeId: p.NodeId}
-	if records.HasEnded(vm) && !vm.Placement.GetHeld() {
+	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
 	node := tx.reaccount(vm)
@@ -492,5 +490,5 @@ func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, describe.Names(names))
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, record.DescribeNames(names))
 }

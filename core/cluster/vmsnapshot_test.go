@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -418,7 +418,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 	vm := s.VM("web")
 	hash := sha256.Sum256(logv1.Encode(vm.Spec))
 	var orders []*logv1.SnapshotOrder
-	for i := range uint32(retention.Current().Generations + 1) {
+	for i := range uint32(record.CurrentLimits().Generations + 1) {
 		name := fmt.Sprint("snap", 9-i)
 		p := s.orderSnapshot(name, "web")
 		wantProto(t, p, &logv1.VMSnapshot{

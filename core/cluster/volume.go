@@ -7,19 +7,15 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/layers"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
@@ -114,12 +110,12 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 		case node.Host.GetFacts() == nil:
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, op.Host)
 		}
-		if resp := tx.checkDiskSpace(node, reserve.VolumeMiB(v)); resp != nil {
+		if resp := tx.checkDiskSpace(node, record.VolumeMiB(v)); resp != nil {
 			return resp
 		}
 	case op.Written:
 		if node = tx.hostForVolume(v, op.Beside); node == nil {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, reserve.VolumeMiB(v))
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, record.VolumeMiB(v))
 		}
 	}
 	if node != nil {
@@ -143,7 +139,7 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *log
 		}
 		n = s.specNeed(s.withDefaults(beside))
 	}
-	n.DiskMiB += reserve.VolumeMiB(v)
+	n.DiskMiB += record.VolumeMiB(v)
 	for h := range s.emptiestFirst(n) {
 		fits := h.Used.DiskMiB+n.DiskMiB <= h.Capacity.DiskMiB
 		if beside != nil {
@@ -158,7 +154,7 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *log
 
 // checkDiskSpace returns a refusal unless the host has more MiB of unreserved disk space.
 func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
-	h := candidate.Load(n, s.vcpuOvercommit())
+	h := placement.LoadOf(n, s.vcpuOvercommit())
 	free := h.Capacity.DiskMiB - min(h.Used.DiskMiB, h.Capacity.DiskMiB)
 	if more <= free {
 		return nil
@@ -174,7 +170,7 @@ func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
+	record.ReserveDisk(node, int64(record.VolumeMiB(v)))
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -188,7 +184,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 		return &logv1.Response{Error: invalidField("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
-	case records.IsVolumeMigrating(v):
+	case record.IsVolumeMigrating(v):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
@@ -251,7 +247,7 @@ func (tx *tx) startVolumeDeletion(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 // are gone too. If node is not nil, its allocation is reduced and the caller stores it.
 func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
-		reserve.AddDisk(node, -int64(reserve.VolumeMiB(v)))
+		record.ReserveDisk(node, -int64(record.VolumeMiB(v)))
 	}
 	if tx.retryPending(); len(v.Copies) > 0 {
 		v = clone(v)
@@ -278,7 +274,7 @@ func (s *State) otherUser(v *logv1.ClusterVolume, uid string) string {
 func (s *State) describeUser(volumeUID string, matches func(vm *logv1.VM, readOnly bool) bool) string {
 	for vm, readOnly := range s.VolumeUses(volumeUID) {
 		if matches(vm, readOnly) {
-			return describe.VolumeUser(vm, volumeUID)
+			return record.DescribeVolumeUser(vm, volumeUID)
 		}
 	}
 	return ""
@@ -354,11 +350,11 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
-			mib += reserve.SparseMiB(layers.NewVolumeMiB(spec, m), s.layerOvercommit())
-			mib += reserve.SparseMiB(vmspec.SizeOfOwn(spec, m), s.ownOvercommit(spec, m)) // holdVolumes refuses other mounts
+			mib += record.SparseMiB(record.ImageVolumeMiB(spec, m), s.layerOvercommit())
+			mib += record.SparseMiB(vmspec.SizeOfOwn(spec, m), s.ownOvercommit(spec, m)) // holdVolumes refuses other mounts
 			continue
 		case v.NodeId == 0:
-			mib += reserve.VolumeMiB(v)
+			mib += record.VolumeMiB(v)
 		case v.Replication != nil && moving != nil && !s.isOpenByOther(v, moving):
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
 			copy(local.Copies[:], s.copySite().Startable(v))
@@ -399,8 +395,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 				o = s.copyOrder(v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
-			if d := owndisk.Find(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
-				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.HasContent(d)}
+			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
+				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.DiskHasContent(d)}
 			}
 			list = append(list, config)
 		}
@@ -498,7 +494,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		return true
 	})
-	for v := range Find[*logv1.ClusterVolume](s, "", catalog.Searching) { // without an order, a host does not report a copy as absent
+	for v := range Find[*logv1.ClusterVolume](s, "", index.Searching) { // without an order, a host does not report a copy as absent
 		if r := (&logv1.VolumeReport{Uid: v.Uid, Absent: true}); !seen[v.Uid] && v.NodeId != node && observeCopy(site, node, r, inv.Revision) != nil {
 			news.Changed = append(news.Changed, r)
 		}
@@ -589,7 +585,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		if r.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
 			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
 			// exceeds the host's capacity.
-			reserve.AddDisk(n, int64(reserve.CopyMiB(v, r.SizeMib)-reserve.VolumeMiB(v)))
+			record.ReserveDisk(n, int64(record.CopyMiB(v, r.SizeMib)-record.VolumeMiB(v)))
 			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
 			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
 		}
@@ -674,7 +670,7 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range append(tx.ownHolds(vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
-		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) && !mutant.On("VolumeDeletedWithVM") {
+		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, h.Volume)) && !mutant.On("VolumeDeletedWithVM") {
 			continue
 		}
 		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -758,16 +758,16 @@ func TestInventoryIsComparedWithTheState(t *testing.T) {
 func TestOrphansAreReplacedAndLimited(t *testing.T) {
 	s := newSite(t)
 	var all []*logv1.VolumeReport
-	for i := range retention.Current().Orphans + 1 {
+	for i := range record.CurrentLimits().Orphans + 1 {
 		all = append(all, &logv1.VolumeReport{Uid: fmt.Sprint("3-", i)})
 	}
 	for _, list := range [][]*logv1.VolumeReport{all[:1], all[1:2], nil, all} {
 		s.reportVolumes(s.ant, list...)
-		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), retention.Current().Orphans)]...)
+		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), record.CurrentLimits().Orphans)]...)
 	}
 	known := &logv1.VolumeReport{Uid: s.addVolume("data", 5, "bee").Uid}
 	s.reportVolumes(s.ant, append(all, known, known)...)
-	wantList(t, s.Node(s.ant).Host.OrphanVolumes[retention.Current().Orphans:], known)
+	wantList(t, s.Node(s.ant).Host.OrphanVolumes[record.CurrentLimits().Orphans:], known)
 }
 
 // The state may change between the proposal of news and its entry.

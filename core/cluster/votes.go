@@ -3,25 +3,25 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // Voting returns the servers of a state, for the queries of package votes.
-func (s *State) Voting() votes.Group {
-	return votes.Group{Meta: s.meta, Servers: slices.Collect(s.Servers)}
+func (s *State) Voting() member.Group {
+	return member.Group{Meta: s.meta, Servers: slices.Collect(s.Servers)}
 }
 
 // editVoting returns the servers for an entry that changes one of them.
-func (tx *tx) editVoting() votes.Group {
+func (tx *tx) editVoting() member.Group {
 	g := tx.Voting()
 	g.Tokens = tx.Tokens()
 	return g
 }
 
 // putServer stores a server with the event of its change.
-func (tx *tx) putServer(n *logv1.Node, e votes.Event) {
+func (tx *tx) putServer(n *logv1.Node, e member.VoteEvent) {
 	if tx.putRecord(nodeKey(n.Id), n); e.Type != "" {
 		tx.addEvent(e.Type, "", n.Name, e.Message)
 	}
@@ -49,10 +49,10 @@ func (tx *tx) setAbsence(op *logv1.AbsenceOp) {
 	if !IsServer(old) || op.Absent == (old.Absence != nil) {
 		return
 	}
-	n, e := copyNode(old), votes.Event{Type: "ServerReturned", Message: text.ServerReturned.With()}
+	n, e := copyNode(old), member.VoteEvent{Type: "ServerReturned", Message: text.ServerReturned.With()}
 	if n.Absence = nil; op.Absent {
-		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(votes.Silence(tx.meta.Settings))}
-		e = votes.Event{Type: "ServerAbsent", Message: text.ServerAbsent.With()}
+		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(member.VoterSilence(tx.meta.Settings))}
+		e = member.VoteEvent{Type: "ServerAbsent", Message: text.ServerAbsent.With()}
 	}
 	tx.putServer(n, e)
 }

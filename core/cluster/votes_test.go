@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -39,7 +39,7 @@ func (s scene) markAbsent(name string, absent bool) {
 func (s scene) changeVotes(afterMs uint64) bool {
 	responds := func(id uint64) bool { return s.Node(id).Absence == nil }
 	now := s.Meta().LoggedTime + afterMs*1e6
-	id, to := s.State.Voting().Next(votes.Leader{
+	id, to := s.State.Voting().Next(member.Leader{
 		ID: s.Meta().Voters[0], Now: now, HasCaughtUp: responds,
 		HasQuorumWithout: func(_, _ uint64) bool { return true }, IsSilent: func(id uint64) bool { return !responds(id) },
 	})
@@ -47,13 +47,13 @@ func (s scene) changeVotes(afterMs uint64) bool {
 		return false
 	}
 	wantEqual(s.t, s.State.Voting().Allows(id, to, now), true)
-	lists := map[votes.Place][]uint64{}
-	for place, list := range map[votes.Place][]uint64{votes.Voter: s.Meta().Voters, votes.Learner: s.Meta().Learners} {
+	lists := map[member.Place][]uint64{}
+	for place, list := range map[member.Place][]uint64{member.Voter: s.Meta().Voters, member.Learner: s.Meta().Learners} {
 		lists[place] = slices.DeleteFunc(slices.Clone(list), func(other uint64) bool { return other == id })
 	}
 	lists[to] = append(lists[to], id)
 	s.index++
-	s.Reconfigure(s.index, s.term, lists[votes.Voter], lists[votes.Learner], &logv1.Command{LoggedTime: now})
+	s.Reconfigure(s.index, s.term, lists[member.Voter], lists[member.Learner], &logv1.Command{LoggedTime: now})
 	return true
 }
 
@@ -181,7 +181,7 @@ func TestPromotedHostVotesAfterItHasStartedAsServer(t *testing.T) {
 	for _, name := range []string{"b", "c", "d", "e", "f", "g"} {
 		full.joinAs(name, roleServer)
 	}
-	full.refuse(op, codePrecondition, text.PromoteBeyondLimit, votes.MaxServers)
+	full.refuse(op, codePrecondition, text.PromoteBeyondLimit, member.MaxServers)
 
 	s.accept(op)
 	s.wantNode("ant", fields{"Server": serverJoining, "ServerSince": s.index})

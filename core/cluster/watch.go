@@ -87,7 +87,7 @@ func (tx *tx) addTombstone(r *logv1.Removed) {
 		return
 	}
 	oldest := ""
-	tx.records.Ascend(removedPrefix, func(k string, r record) bool {
+	tx.records.Ascend(removedPrefix, func(k string, r storedRecord) bool {
 		oldest, tx.meta.RemovedFloor = k, max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
 		return false
 	})

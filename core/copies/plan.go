@@ -7,12 +7,12 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
@@ -307,7 +307,7 @@ func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	if m := On(v, n.GetId()).GetMirror(); m != nil {
 		return (isActive && !isFailing(m)) || !s.isAbsentTooLong(m)
 	}
-	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= reserve.VolumeMiB(v)
+	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= record.VolumeMiB(v)
 }
 
 func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
@@ -322,7 +322,7 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 		switch v := e.Volume; {
 		case v.NodeId == n.Id, !s.needsMore(v, better):
 		case On(v, n.Id).GetMirror() == nil && !hasOtherFile(v, n):
-			missing += reserve.VolumeMiB(v)
+			missing += record.VolumeMiB(v)
 		case !s.canHold(v, n):
 			return false
 		}
@@ -340,7 +340,7 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) ui
 	var holders []uint64
 	for _, e := range edits {
 		if s.needsMore(e.Volume, hosts) {
-			mib, holders = mib+reserve.VolumeMiB(e.Volume), append(holders, s.hostsFor(e.Volume, hosts)...)
+			mib, holders = mib+record.VolumeMiB(e.Volume), append(holders, s.hostsFor(e.Volume, hosts)...)
 		}
 	}
 	var zones []string

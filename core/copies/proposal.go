@@ -5,8 +5,8 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 const (

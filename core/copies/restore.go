@@ -5,13 +5,13 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // The set in a backup may be outdated, so a restored cluster ignores it. The label with the highest epoch as
@@ -160,7 +160,7 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		return !c.Removing || c.NodeId == writer.Id.NodeId || foundOn(v, c.NodeId) != nil
 	})
 	for _, f := range found {
-		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= reserve.VolumeMiB(v)
+		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= record.VolumeMiB(v)
 		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) && fits {
 			v.Copies = append(v.Copies, &logv1.VolumeCopy{
 				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib,

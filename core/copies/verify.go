@@ -3,8 +3,8 @@ package copies
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // A verification compares an in-sync mirror with the writer. One of the whole volume begins at a user's request, after

@@ -6,8 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -20,7 +19,7 @@ func Survives(vm *logv1.VM) bool {
 // IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay outside the set.
 // A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
-	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !records.HasFinished(vm) &&
+	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !record.HasFinished(vm) &&
 		vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED && from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
@@ -28,7 +27,7 @@ func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 // snapshot there, or has finished there. After the loss of the writer's file, the data are copied back to that host.
 func Anchor(vm *logv1.VM) uint64 {
 	if p := vm.Placement; p != nil {
-		if len(vm.Disks) > 0 || records.HasFinished(vm) {
+		if len(vm.Disks) > 0 || record.HasFinished(vm) {
 			return p.NodeId
 		}
 		return 0
@@ -217,7 +216,7 @@ func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 	voters, remaining := 0, 0
 	for n := range servers {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; n.Id != node && records.Responds(n) {
+			if voters++; n.Id != node && record.Responds(n) {
 				remaining++
 			}
 		}
@@ -382,8 +381,8 @@ func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
 	switch {
 	case On(v, host.Id) == nil && hasOtherFile(v, host):
 		return text.CopyBackBlocked.With(v.Name, host.Name)
-	case On(v, host.Id) == nil && s.freeMiB(host) < reserve.VolumeMiB(v):
-		return text.CopyBackLacksSpace.With(v.Name, host.Name, reserve.VolumeMiB(v))
+	case On(v, host.Id) == nil && s.freeMiB(host) < record.VolumeMiB(v):
+		return text.CopyBackLacksSpace.With(v.Name, host.Name, record.VolumeMiB(v))
 	}
 	return text.CopyBack.With(v.Name, host.Name)
 }

@@ -3,7 +3,7 @@ package copies
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -227,9 +227,9 @@ func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 
 // Reservations returns the hosts that reserve space for a volume, and the MiB of each.
 func Reservations(v *logv1.ClusterVolume) map[uint64]int64 {
-	mib := map[uint64]int64{v.NodeId: int64(reserve.VolumeMiB(v))}
+	mib := map[uint64]int64{v.NodeId: int64(record.VolumeMiB(v))}
 	for _, c := range v.Copies {
-		mib[c.NodeId] += int64(reserve.CopyMiB(v, c.SizeMib))
+		mib[c.NodeId] += int64(record.CopyMiB(v, c.SizeMib))
 	}
 	return mib
 }

@@ -7,10 +7,9 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/owndisk"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Fate is what the loss of nodes means for a VM. The values are those of LossOutcome in the public API.
@@ -103,7 +102,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 		if n.Host.GetSuspect() {
 			suspects = append(suspects, n)
 		}
-		if !records.Responds(n) {
+		if !record.Responds(n) {
 			b.Absent = append(b.Absent, n.Name)
 		}
 	}
@@ -203,7 +202,7 @@ func (r *Rehearsal) replaceCopies(nodes []*logv1.Node) {
 }
 
 // remains reports whether a node responds after the loss.
-func (l *Loss) remains(id uint64) bool { return !l.isLost[id] && records.Responds(l.before.Node(id)) }
+func (l *Loss) remains(id uint64) bool { return !l.isLost[id] && record.Responds(l.before.Node(id)) }
 
 func (l *Loss) countVotes() {
 	voters := l.before.Meta().GetVoters()
@@ -219,7 +218,7 @@ func (l *Loss) countVotes() {
 }
 
 func isStarted(vm *logv1.VM) bool {
-	return vm.Run && !vm.Deleting && !records.HasFinished(vm) && !vm.Placement.GetHeld()
+	return vm.Run && !vm.Deleting && !record.HasFinished(vm) && !vm.Placement.GetHeld()
 }
 
 // followVM compares a VM of a lost host with its record after the entries.
@@ -228,12 +227,12 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 	p := is.GetPlacement()
 	switch {
 	case !isStarted(was):
-		if out.Fate = Stopped; owndisk.StaysWithData(was) {
+		if out.Fate = Stopped; record.StaysWithData(was) {
 			out.Reason = l.whyNoData(was)
 		}
 	case p != nil && (!l.isLost[p.NodeId] || mutant.On("ForecastRestartsAll")):
 		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
-		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return owndisk.Find(is, d.Name).GetReplaces() == d.Uid }) {
+		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return record.FindDisk(is, d.Name).GetReplaces() == d.Uid }) {
 			out.Fate = RestartsEmpty
 		}
 		if l.lacksImage(was) {
@@ -243,7 +242,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		out.Reason = NoQuorum
 	case was.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		out.Reason = Policy
-	case owndisk.StaysWithData(was) || slices.ContainsFunc(was.Volumes, l.isUnavailable):
+	case record.StaysWithData(was) || slices.ContainsFunc(was.Volumes, l.isUnavailable):
 		out.Reason = l.whyNoData(was)
 	case l.after.Unsettled(is):
 		out.Reason = Restored
@@ -280,7 +279,7 @@ func (l *Loss) HasOnlyDirectory(name string) bool {
 
 // lacksImage reports whether only lost nodes have a file that a VM boots from.
 func (l *Loss) lacksImage(vm *logv1.VM) bool {
-	return slices.ContainsFunc(records.InputArtifacts(vm.Spec, vm.Pins), func(a *logv1.Artifact) bool {
+	return slices.ContainsFunc(record.InputArtifacts(vm.Spec, vm.Pins), func(a *logv1.Artifact) bool {
 		return !slices.ContainsFunc(l.before.Artifact(a.Digest).GetNodes(), l.remains)
 	})
 }

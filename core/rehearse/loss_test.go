@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -24,7 +24,7 @@ func newSite(t testing.TB, memoryMiB ...uint64) *site {
 		name := fmt.Sprint("n", i+1)
 		add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: i < 3, Host: true, Level: cluster.Level}
 		if i == 0 {
-			s.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: add}}})
+			s.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: add}}})
 		} else {
 			s.must(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}})
 		}
@@ -103,7 +103,7 @@ func onLoss(how logv1.OnHostLoss) func(*logv1.VMSpec) {
 	return func(spec *logv1.VMSpec) { spec.OnHostLoss = how }
 }
 
-func windowOf(ms uint32) int64 { return policy.Window(policy.Defaults(), ms) }
+func windowOf(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
 
 func TestLossFollowsEachKindOfVM(t *testing.T) {
 	s := newSite(t, 4096, 2048, 1<<16)

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -40,7 +40,7 @@ func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 		return Outcome{Refusal: resp.Error}
 	}
 	vm := r.state.VM(resp.GetVm().GetName())
-	if vm == nil || !records.NeedsHost(vm) {
+	if vm == nil || !record.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
 	}
 	return Outcome{NoHost: r.whyNoHost(vm)}
@@ -81,7 +81,7 @@ func (r *Rehearsal) AssumeImages(spec *logv1.VMSpec) {
 		}
 		return a
 	}
-	for _, a := range records.SpecArtifacts(spec) {
+	for _, a := range record.SpecArtifacts(spec) {
 		announce(a)
 	}
 	c := spec.GetContainer()

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 )
 
 // Summary is the result of losing each node, one at a time. Each list has the names of the nodes
@@ -28,7 +28,7 @@ func Survey(frozen *cluster.State) (s Summary) {
 	b := NewBaseline(frozen)
 	for n := range frozen.Nodes {
 		l := b.Lose(n)
-		if !records.Responds(n) {
+		if !record.Responds(n) {
 			if slices.ContainsFunc(l.VMs, VM.IsDown) {
 				s.Awaited = append(s.Awaited, n.Name)
 			}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 

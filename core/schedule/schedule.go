@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Resources is an amount of CPU, memory and disk space.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -142,7 +142,7 @@ func (s accessService) DeleteUser(ctx context.Context, req *blixardv1.DeleteUser
 }
 
 func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAccessRequest) (*blixardv1.CheckAccessResponse, error) {
-	right := permit.Right(req.Verb)
+	right := access.Right(req.Verb)
 	if right.Role() == logv1.Role_ROLE_UNSPECIFIED {
 		return nil, apierr.Invalid("verb",
 			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer")
@@ -154,5 +154,5 @@ func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAcce
 	p := view.Principal(gate.CallerOf(ctx).Credential)
 	return &blixardv1.CheckAccessResponse{
 		Principal: p.Name, Role: blixardv1.Role(p.Role), Allowed: p.Allowed(right) == nil, RequiredRole: blixardv1.Role(right.Role()),
-	}, apierr.From(p.Allowed(permit.Known))
+	}, apierr.From(p.Allowed(access.Known))
 }

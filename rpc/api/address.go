@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -23,7 +23,7 @@ func NewAddressService(store backend.Store, changes *gate.Submitter) blixardv1co
 }
 
 func (s addressService) AddAddress(ctx context.Context, req *blixardv1.AddAddressRequest) (*blixardv1.Address, error) {
-	address, invalid := floating.Canonical(req.Address)
+	address, invalid := network.CanonicalAddress(req.Address)
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}
@@ -46,7 +46,7 @@ func addressIn(view *cluster.State, f *logv1.FloatingAddress) *blixardv1.Address
 }
 
 func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddressRequest) (*blixardv1.Address, error) {
-	address, invalid := floating.Canonical(req.Address)
+	address, invalid := network.CanonicalAddress(req.Address)
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}
@@ -74,7 +74,7 @@ func (s addressService) ListAddresses(ctx context.Context, req *blixardv1.ListAd
 }
 
 func (s addressService) DeleteAddress(ctx context.Context, req *blixardv1.DeleteAddressRequest) (*blixardv1.Address, error) {
-	address, invalid := floating.Canonical(req.Address)
+	address, invalid := network.CanonicalAddress(req.Address)
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}

@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/gate"
@@ -56,8 +56,8 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	}
 	record := view.Authority()
 	resealed := len(record.Evictions) == 0 ||
-		!slices.ContainsFunc(view.Secrets(), func(s *logv1.Secret) bool { return rekey.IsRetired(record, s.Encrypted) }) &&
-			!slices.ContainsFunc(view.HostKeys(), func(k *logv1.HostKey) bool { return rekey.IsRetired(record, k.Encrypted) })
+		!slices.ContainsFunc(view.Secrets(), func(s *logv1.Secret) bool { return member.UsesRetiredKey(record, s.Encrypted) }) &&
+			!slices.ContainsFunc(view.HostKeys(), func(k *logv1.HostKey) bool { return member.UsesRetiredKey(record, k.Encrypted) })
 	for i, e := range record.Evictions {
 		out.Evictions = append(out.Evictions, &blixardv1.Eviction{Name: e.Name, Complete: e.KeysReplaced && (resealed || i+1 < len(record.Evictions))})
 	}
@@ -65,12 +65,12 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 }
 
 func serverKeys(view *cluster.State) (list []*blixardv1.ServerKey) {
-	nodes := cluster.Find[*logv1.Node](view, "", catalog.HadKeys)
-	if rekey.MayHaveKeys(view.Authority(), &logv1.Node{}, view.Meta().GetRestored()) { // after a restore, that holds for each old host
+	nodes := cluster.Find[*logv1.Node](view, "", index.HadKeys)
+	if member.MayHaveKeys(view.Authority(), &logv1.Node{}, view.Meta().GetRestored()) { // after a restore, that holds for each old host
 		nodes = view.Nodes
 	}
 	for n := range nodes {
-		if rekey.MayHaveKeys(view.Authority(), n, view.Meta().GetRestored()) {
+		if member.MayHaveKeys(view.Authority(), n, view.Meta().GetRestored()) {
 			former := !cluster.IsServer(n) || n.Lost || n.Server == logv1.ServerState_SERVER_STATE_LEAVING
 			list = append(list, &blixardv1.ServerKey{Name: n.Name, Address: n.Address, Key: n.Key, Former: former})
 		}

@@ -15,10 +15,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -114,7 +113,7 @@ func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
 	if st.Identity.Server {
 		var view *cluster.State
 		if view, err = s.store.State(ctx, true); err == nil {
-			err = apierr.From(view.Allowed(c.Credential, permit.View))
+			err = apierr.From(view.Allowed(c.Credential, access.View))
 		}
 	} else {
 		err = s.checkViewerAtServer(ctx, c.Credential.LocalUser)
@@ -131,11 +130,11 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 	servers.ResponseTimeout = statusTimeout / 2
 	ctx, call := connect.NewClientContext(ctx)
 	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
-	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(permit.View)})
+	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(access.View)})
 	if err != nil {
 		return apierr.FailedPrecondition("this host can't ask a server about your role", "run the command as root")
 	}
-	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(permit.View))
+	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(access.View))
 }
 
 // describeCluster returns this node's view of its cluster. req may be nil.
@@ -148,7 +147,7 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 		out.Revision, status.CommittedRevision = st.Applied, st.Committed
 		// A node that is stopping has no state to show.
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
-			nodes, state, unsettled, out.Revision = slices.Collect(view.Servers), view, describe.Settling(view.Meta()), view.Revision()
+			nodes, state, unsettled, out.Revision = slices.Collect(view.Servers), view, record.DescribeSettling(view.Meta()), view.Revision()
 			if !brief {
 				nodes = slices.Collect(view.Nodes)
 			}
@@ -191,7 +190,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 	if err := cmp.Or(apierr.From(refusal), s.checkNotMember(), checkAdvertise(req.Advertise)); err != nil {
 		return nil, err
 	}
-	if _, err := policy.Complete(settings); err != nil {
+	if _, err := record.CompleteSettings(settings); err != nil {
 		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
 	}
 	if refusal := vmspec.ValidateNetwork(vmspec.DefaultNetwork, &logv1.NetworkSpec{Cidr: req.NetworkCidr}); refusal != nil {

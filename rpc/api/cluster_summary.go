@@ -5,7 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 )
@@ -24,11 +24,11 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
 		} else if cluster.IsServer(n) && !n.Demoted {
-			if learners++; records.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
+			if learners++; record.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
 				spare = n.Name
 			}
 		}
-		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && records.Responds(n) && !n.Host.GetFacts().GetHostOnly() {
+		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && record.Responds(n) && !n.Host.GetFacts().GetHostOnly() {
 			third = fmt.Sprintf("'blixard node promote %s' adds a third.", n.Name)
 		}
 		if n.Id == st.Leader {

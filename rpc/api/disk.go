@@ -13,9 +13,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
@@ -275,10 +275,10 @@ func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLe
 // requireOwnerRight returns why the caller may not change the VM that has left a disk.
 func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) error {
 	view, err := s.store.State(ctx, false)
-	if err != nil || !permit.IsGuarded(view, cmp.Or(view.VMByUID(d.VmUid), view.VM(d.Vm))) {
+	if err != nil || !access.IsGuarded(view, cmp.Or(view.VMByUID(d.VmUid), view.VM(d.Vm))) {
 		return err
 	}
-	return gate.Require(ctx, permit.ReachHost)
+	return gate.Require(ctx, access.ReachHost)
 }
 
 // listTimeout limits the wait for hosts that don't respond.
@@ -295,7 +295,7 @@ func (s diskService) listLeftDisks(ctx context.Context, view *cluster.State, nod
 		newest[n.Address] = max(newest[n.Address], n.Id, view.NodeAt(n.Address).GetId())
 	}
 	nodes(func(n *logv1.Node) bool {
-		if n.Host == nil || (n.Lost || !records.Responds(n)) && newest[n.Address] != n.Id { // the successor at the address would answer
+		if n.Host == nil || (n.Lost || !record.Responds(n)) && newest[n.Address] != n.Id { // the successor at the address would answer
 			return true
 		}
 		wait.Go(func() {

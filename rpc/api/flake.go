@@ -6,8 +6,8 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -79,7 +79,7 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 // because it has downloaded the inputs.
 func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1.Node) {
 	for _, wanted := range []map[string]string{labels, nil} {
-		for n := range listed[*logv1.Node](view, "", wanted, catalog.HasNix) {
+		for n := range listed[*logv1.Node](view, "", wanted, index.HasNix) {
 			if n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 				continue
 			}

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/usage"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -63,7 +63,7 @@ func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageReque
 		return nil, err
 	}
 	image := resource.Image(a, nameIn(view))
-	image.Status.Vms = usage.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
+	image.Status.Vms = index.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
 	return image, nil
 }
 
@@ -104,7 +104,7 @@ func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesR
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
 		listed[*logv1.ArtifactRecord](view, after, req.Labels)(func(a *logv1.ArtifactRecord) bool {
 			image := resource.Image(a, nameIn(view))
-			image.Status.Vms = usage.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
+			image.Status.Vms = index.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
 			return add(a.Digest, image)
 		})
 	})

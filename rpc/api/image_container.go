@@ -16,7 +16,7 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -81,7 +81,7 @@ func (s imageService) pullImage(
 	}
 	report("asking the registry for " + reference)
 	puller := s.containers.Puller
-	if gate.CallerOf(ctx).Local && gate.Require(ctx, permit.ReachHost) == nil { // this loopback is the caller's own
+	if gate.CallerOf(ctx).Local && gate.Require(ctx, access.ReachHost) == nil { // this loopback is the caller's own
 		puller = puller.WithLoopback(reference)
 	}
 	i, err := puller.Pull(ctx, reference, req.Token, progress)

@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -80,8 +80,8 @@ func listPage[T proto.Message](
 }
 
 // listed yields the resources of a list that have some labels and further terms, after a name.
-func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...catalog.Term) iter.Seq[M] {
-	return cluster.Find[M](view, after, append(append(catalog.Labels(labels), terms...), catalog.Listed)...)
+func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...index.Term) iter.Seq[M] {
+	return cluster.Find[M](view, after, append(append(index.Labels(labels), terms...), index.Listed)...)
 }
 
 func matchesLabels(have, want map[string]string) bool {

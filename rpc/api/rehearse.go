@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -95,7 +95,7 @@ func errNoLabel(label string) error {
 func groupNodes(view *cluster.State, key string) map[string][]*logv1.Node {
 	groups := map[string][]*logv1.Node{}
 	for n := range view.Nodes {
-		if value, ok := candidate.Labels(n)[key]; ok {
+		if value, ok := placement.HostLabels(n)[key]; ok {
 			groups[key+"="+value] = append(groups[key+"="+value], n)
 		}
 	}
@@ -128,7 +128,7 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 			break
 		}
 		l := b.Lose(groups[name]...)
-		if !slices.ContainsFunc(groups[name], records.Responds) && !slices.ContainsFunc(l.VMs, rehearse.VM.IsDown) {
+		if !slices.ContainsFunc(groups[name], record.Responds) && !slices.ContainsFunc(l.VMs, rehearse.VM.IsDown) {
 			continue
 		}
 		loss := resource.Loss(name, l, b.Absent)
@@ -140,7 +140,7 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 // absentVoters returns the names of the voters that do not respond to the leader.
 func absentVoters(st core.Status, nodes []*logv1.Node) (names []string) {
 	for _, n := range nodes {
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER && n.Id != st.Leader && !records.Responds(n) {
+		if n.Server == logv1.ServerState_SERVER_STATE_VOTER && n.Id != st.Leader && !record.Responds(n) {
 			names = append(names, n.Name)
 		}
 	}

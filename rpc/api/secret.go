@@ -61,7 +61,7 @@ func secretIn(view *cluster.State, r *logv1.Secret) *blixardv1.Secret {
 }
 
 func (s secretService) GetSecret(ctx context.Context, req *blixardv1.GetSecretRequest) (*blixardv1.Secret, error) {
-	view, r, err := backend.Find(ctx, s.store, req.Name, req.Stale, cluster.Secret, text.SecretNotFound)
+	view, r, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).Secret, text.SecretNotFound)
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/rpctest"
-	"github.com/blixard/blixard/vmm/secretcache"
+	"github.com/blixard/blixard/vmm/guest/guestconn"
 )
 
 func TestOnlyTheHostOfAVMGetsItsSecrets(t *testing.T) {
@@ -62,7 +62,7 @@ func TestOnlyTheHostOfAVMGetsItsSecrets(t *testing.T) {
 	}
 	wantDenied := func(n *rpctest.Node, name string) {
 		t.Helper()
-		if _, err := n.Server.Keys.FetchSecret(ctx, vm.Uid, name); !errors.Is(err, secretcache.ErrDenied) {
+		if _, err := n.Server.Keys.FetchSecret(ctx, vm.Uid, name); !errors.Is(err, guestconn.ErrSecretDenied) {
 			t.Errorf("%s requests %s: %v", n.Name, name, err)
 		}
 	}

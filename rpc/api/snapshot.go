@@ -7,8 +7,8 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
@@ -59,9 +59,9 @@ func (s snapshotService) GetSnapshot(ctx context.Context, req *blixardv1.GetSnap
 
 func (s snapshotService) ListSnapshots(ctx context.Context, req *blixardv1.ListSnapshotsRequest) (*blixardv1.ListSnapshotsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Snapshot) bool) {
-		term := catalog.Listed
+		term := index.Listed
 		if req.Vm != "" {
-			term = catalog.OfVM(req.Vm)
+			term = index.OfVM(req.Vm)
 		}
 		listed[*logv1.VMSnapshot](view, after, req.Labels, term)(func(p *logv1.VMSnapshot) bool { return add(p.Name, resource.Snapshot(p)) })
 	})

@@ -12,10 +12,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/blixard/blixard/core/catalog"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -113,13 +113,13 @@ func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsReque
 			return true
 		})
 	case req.HostPort != 0:
-		for _, term := range catalog.NearPorts(req.HostPort, lastHostPort(req)) {
+		for _, term := range index.NearPorts(req.HostPort, lastHostPort(req)) {
 			list = slices.AppendSeq(list, cluster.Find[*logv1.VM](view, after, term))
 		}
 	case req.Fleet != "":
-		return cluster.Find[*logv1.VM](view, after, append(catalog.Labels(req.Labels), catalog.OfFleet(req.Fleet))...)
+		return cluster.Find[*logv1.VM](view, after, append(index.Labels(req.Labels), index.OfFleet(req.Fleet))...)
 	case len(req.Labels) > 0:
-		return cluster.Find[*logv1.VM](view, after, catalog.Labels(req.Labels)...)
+		return cluster.Find[*logv1.VM](view, after, index.Labels(req.Labels)...)
 	default:
 		return func(yield func(*logv1.VM) bool) { view.VMs(after, yield) }
 	}
@@ -176,7 +176,7 @@ func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRe
 	}
 	exists := err == nil // otherwise the request may still have been executed before
 	if exists {
-		old = records.WrittenSpec(one.VM)
+		old = record.WrittenSpec(one.VM)
 	}
 	nixos := old.GetNixos() != nil
 	for i, path := range fields {
@@ -298,7 +298,7 @@ func (s vmService) validateSpec(ctx context.Context, name string, spec *logv1.VM
 	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
 		return err
 	}
-	if err := gate.Require(ctx, permit.ReachHost); err != nil && vmspec.ReachesHost(spec) { // before Nix reads it
+	if err := gate.Require(ctx, access.ReachHost); err != nil && vmspec.ReachesHost(spec) { // before Nix reads it
 		return err
 	}
 	return s.checkVM(ctx, spec)

@@ -6,8 +6,8 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -95,7 +95,7 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 				return
 			}
 		}
-		for n := range cluster.Find[*logv1.Node](view, "", catalog.HasOrphans) {
+		for n := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
 			for _, v := range n.Host.OrphanVolumes {
 				unknown = append(unknown, &blixardv1.UnknownVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
 			}

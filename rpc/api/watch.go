@@ -12,9 +12,9 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/candidate"
-	"github.com/blixard/blixard/core/catalog"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -130,7 +130,7 @@ func appendMatching[R interface {
 	for _, r := range changed {
 		labels, relabelled := r.GetTags().GetLabels(), r.GetTags().GetLabelsRevision() > w.after
 		if n, ok := any(r).(*logv1.Node); ok {
-			labels, relabelled = candidate.Labels(n), true // also by a restart of the node
+			labels, relabelled = placement.HostLabels(n), true // also by a restart of the node
 		}
 		matching, left := matchesLabels(labels, w.request.Labels), relabelled
 		if vm, ok := any(r).(*logv1.VM); ok && w.request.Node != "" {
@@ -302,7 +302,7 @@ func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (n 
 	if after != 0 {
 		return view.Since(after, events)
 	}
-	terms := append(catalog.Labels(req.Labels), catalog.Listed)
+	terms := append(index.Labels(req.Labels), index.Listed)
 	for _, kind := range slices.Compact(slices.Sorted(slices.Values(req.Kinds))) {
 		switch {
 		case req.Name != "":

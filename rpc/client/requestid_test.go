@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -19,7 +19,7 @@ const (
 
 func TestNewRequestID(t *testing.T) {
 	a, b := client.NewRequestID(184), client.NewRequestID(184)
-	if revision, ok := command.RequestRevision(a); a == b || revision != 184 || !ok {
+	if revision, ok := record.RequestRevision(a); a == b || revision != 184 || !ok {
 		t.Errorf("%s and %s", a, b)
 	}
 }

@@ -1,4 +1,4 @@
-// Package deploy plans and executes a deploy through the public API. Package core/rollout makes all decisions.
+// Package deploy plans and executes a deploy through the public API. Package rpc/deploy/rollout makes all decisions.
 // Nothing here needs a terminal or a local file.
 package deploy
 
@@ -10,10 +10,10 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/rollout"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // FleetOf converts a fleet of compose or spec files. The result shares its specs with f.

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -37,7 +37,7 @@ type Caller struct {
 	// Owner reports whether the local caller is root or the daemon's user, who can read the node's key.
 	Owner bool
 	// use, ticket and address are what another node requests, shows and has called.
-	use             permit.Use
+	use             access.Use
 	ticket, address string
 }
 
@@ -124,7 +124,7 @@ func AsServer(ctx context.Context, self core.Identity) context.Context {
 }
 
 // Require returns why the caller lacks a right that depends on the content of its request.
-func Require(ctx context.Context, right permit.Right) error {
+func Require(ctx context.Context, right access.Right) error {
 	return apierr.From(CallerOf(ctx).Allowed(right))
 }
 

@@ -12,9 +12,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -95,7 +95,7 @@ func WireError(path string, err error) error {
 	return err
 }
 
-func errUnknownCaller() error { return apierr.From(cluster.Principal{}.Allowed(permit.Known)) }
+func errUnknownCaller() error { return apierr.From(cluster.Principal{}.Allowed(access.Known)) }
 
 // authorize returns the caller with its principal, or why it may not use a path.
 func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, error) {
@@ -144,7 +144,7 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 
 // adviseLocalUser returns a refusal with the way to a role that needs no admin: all admins may have been
 // local users of a lost machine.
-func adviseLocalUser(refusal *logv1.Error, c Caller, right permit.Right) *logv1.Error {
+func adviseLocalUser(refusal *logv1.Error, c Caller, right access.Right) *logv1.Error {
 	if refusal.GetCode() != logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED || !strings.HasPrefix(c.Name, "local/") || right.Role() == 0 {
 		return refusal
 	}
@@ -153,13 +153,13 @@ func adviseLocalUser(refusal *logv1.Error, c Caller, right permit.Right) *logv1.
 		who = "as the owner of a server, you can run"
 	}
 	return &logv1.Error{Code: refusal.Code, Message: refusal.Message,
-		Advice: fmt.Sprintf("%s 'blixard user set-role %s %s'", who, c.Name, describe.Role(right.Role()))}
+		Advice: fmt.Sprintf("%s 'blixard user set-role %s %s'", who, c.Name, record.DescribeRole(right.Role()))}
 }
 
 // allowedLocally reports whether this node accepts a request at its Unix socket without a look at the state.
 func allowedLocally(c Caller, self core.Identity, path string) bool {
 	switch right := rightFor(path); {
-	case right == permit.AsNode, right == permit.AsServer, right == permit.Join:
+	case right == access.AsNode, right == access.AsServer, right == access.Join:
 		return false
 	case self.ClusterID == "", path == blixardv1connect.ClusterServiceGetClusterProcedure:
 		return true
@@ -170,7 +170,7 @@ func allowedLocally(c Caller, self core.Identity, path string) bool {
 }
 
 // authorizeAtHost accepts only the servers in the last Grant, and nodes with a ticket.
-func (g *Gate) authorizeAtHost(ctx context.Context, c Caller, right permit.Right) (Caller, error) {
+func (g *Gate) authorizeAtHost(ctx context.Context, c Caller, right access.Right) (Caller, error) {
 	if c.Local {
 		return c, apierr.PermissionDenied("only a node, or the owner of this machine, may do this", "")
 	}
@@ -222,7 +222,7 @@ func (g *Gate) VerifyNode(ctx context.Context, address, key string) error {
 	if st := g.store.Status(); n == nil && st.Identity.Server && !slices.Contains(backend.ServerAddresses(st), address) { // the node may be new
 		err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {
 			n = view.Member(key)
-			return view.Allowed(&logv1.Credential{Key: key}, permit.AsNode)
+			return view.Allowed(&logv1.Credential{Key: key}, access.AsNode)
 		})
 		if err != nil && !apierr.IsDenial(err) {
 			return err

@@ -25,8 +25,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -271,7 +271,7 @@ func BenchmarkGate(b *testing.B) {
 	leader, follower, host := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(b, rpctest.NewAuthority(b).NodeCert, leader, follower, host)
 	requestTicket := func(b *testing.B) string {
-		issued, err := gate.RequestTicket(follower.Server.Gate, b.Context(), permit.Use{Holder: follower.Key, Purpose: logv1.Purpose_PURPOSE_LOG}, host.Address)
+		issued, err := gate.RequestTicket(follower.Server.Gate, b.Context(), access.Use{Holder: follower.Key, Purpose: logv1.Purpose_PURPOSE_LOG}, host.Address)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -24,10 +24,10 @@ const grpcHealthPath = "/grpc.health.v1.Health/Check"
 
 // methodRights has the right that each method of the public API requires at least. A change may
 // require more: see cluster.State.AllowedCommand.
-var methodRights = invertRights(map[permit.Right][]string{
-	permit.Login: {"Login"},
-	permit.Known: {"CheckAccess", "GetAuthority", "GetRevision"},
-	permit.View: {
+var methodRights = invertRights(map[access.Right][]string{
+	access.Login: {"Login"},
+	access.Known: {"CheckAccess", "GetAuthority", "GetRevision"},
+	access.View: {
 		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
@@ -35,21 +35,21 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"GetSecret", "ListSecrets",
 		"EnsureHostKey", // a new key requires more
 	},
-	permit.Operate: {
+	access.Operate: {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
 		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
-	permit.Edit: {
+	access.Edit: {
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
 		"ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},
-	permit.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
+	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	permit.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
-	permit.Administer: {
+	access.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
+	access.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
@@ -58,10 +58,10 @@ var methodRights = invertRights(map[permit.Right][]string{
 })
 
 // pathRights has the rights for all other paths, except those that only servers may call.
-var pathRights = invertRights(map[permit.Right][]string{
-	permit.View: {WatchPath, MetricsPath},
-	permit.Join: {logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure},
-	permit.AsNode: {
+var pathRights = invertRights(map[access.Right][]string{
+	access.View: {WatchPath, MetricsPath},
+	access.Join: {logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure},
+	access.AsNode: {
 		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
 		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
 		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
@@ -69,8 +69,8 @@ var pathRights = invertRights(map[permit.Right][]string{
 	},
 })
 
-func invertRights(lists map[permit.Right][]string) map[string]permit.Right {
-	rights := map[string]permit.Right{}
+func invertRights(lists map[access.Right][]string) map[string]access.Right {
+	rights := map[string]access.Right{}
 	for right, names := range lists {
 		for _, name := range names {
 			rights[name] = right
@@ -80,14 +80,14 @@ func invertRights(lists map[permit.Right][]string) map[string]permit.Right {
 }
 
 // rightFor returns the right that a path requires.
-func rightFor(path string) permit.Right {
+func rightFor(path string) access.Right {
 	switch {
 	case strings.HasPrefix(path, "/blixard.v1."):
-		return cmp.Or(methodRights[Method(path)], permit.Administer)
+		return cmp.Or(methodRights[Method(path)], access.Administer)
 	case strings.HasPrefix(path, "/grpc.reflection."):
-		return permit.Known
+		return access.Known
 	}
-	return cmp.Or(pathRights[path], permit.AsServer)
+	return cmp.Or(pathRights[path], access.AsServer)
 }
 
 // recoveryPaths are open to the owner of a server, who can read its disk anyway. They help after

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -29,7 +29,7 @@ func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validat
 	if err != nil || len(shares) == 0 {
 		return err
 	}
-	if err := Require(ctx, permit.ReachHost); err != nil {
+	if err := Require(ctx, access.ReachHost); err != nil {
 		return err
 	}
 	caller := CallerOf(ctx)
@@ -108,7 +108,7 @@ func RunningSpecs(one *cluster.One) (specs []*logv1.VMSpec, complete bool) {
 		}
 		complete = complete || g.SpecGeneration == running
 	}
-	hasGap := len(one.History) > retention.Current().Generations && running == one.History[0].SpecGeneration
+	hasGap := len(one.History) > record.CurrentLimits().Generations && running == one.History[0].SpecGeneration
 	return append(specs, one.VM.Spec), complete && !hasGap
 }
 
@@ -118,7 +118,7 @@ func RequireEntry(ctx context.Context, one *cluster.One, self uint64) error {
 	if complete && !slices.ContainsFunc(specs, vmspec.ReachesHost) {
 		return nil
 	}
-	if err := Require(ctx, permit.ReachHost); err != nil {
+	if err := Require(ctx, access.ReachHost); err != nil {
 		return err
 	}
 	caller := CallerOf(ctx)

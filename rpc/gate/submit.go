@@ -10,7 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -39,7 +39,7 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 	c := &backend.Change{RequestID: id, Command: cmd}
 	c.Err = s.prepare(ctx, c)
 	s.store.Execute(ctx, c)
-	record(ctx, Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()})
+	recordReceipt(ctx, Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()})
 	return c.Response, c.Err
 }
 
@@ -81,7 +81,7 @@ func (s *Submitter) SubmitBatch(ctx context.Context, batchID string, changes []*
 			err = c.Err
 		}
 	}
-	record(ctx, receipt)
+	recordReceipt(ctx, receipt)
 	return err
 }
 
@@ -91,7 +91,7 @@ func (s *Submitter) parseID(requestID string) (string, error) {
 		return "", err
 	}
 	id := strings.ToLower(requestID)
-	if _, ok := command.RequestRevision(id); !ok && id != "" {
+	if _, ok := record.RequestRevision(id); !ok && id != "" {
 		return "", apierr.Invalid("request_id", fmt.Sprintf("%.80q is not REVISION-RANDOM", requestID),
 			"leave the field empty, or send an id such as "+client.NewRequestID(s.store.Status().Applied))
 	}
@@ -115,7 +115,7 @@ func (s *Submitter) prepare(ctx context.Context, change *backend.Change) error {
 
 // admit returns why the caller's command must not enter the log.
 func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
-	if command.AddsData(cmd) {
+	if record.AddsData(cmd) {
 		if err := s.store.DecideRecent(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
 			return err
 		}
@@ -140,7 +140,7 @@ type Receipt struct {
 
 type receiptKey struct{}
 
-func record(ctx context.Context, receipt Receipt) {
+func recordReceipt(ctx context.Context, receipt Receipt) {
 	if r, ok := ctx.Value(receiptKey{}).(*Receipt); ok && r.Revision == 0 {
 		*r = receipt
 	}

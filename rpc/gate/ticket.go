@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
@@ -57,11 +57,11 @@ var guestPurposes = map[string]logv1.Purpose{
 }
 
 // useOf returns the purpose and the object of a request. The purpose is 0 if no ticket permits the request.
-func useOf(r *http.Request) permit.Use {
+func useOf(r *http.Request) access.Use {
 	if uid, purpose := r.Header.Get(GuestHeader), guestPurposes[r.URL.Path]; uid != "" && purpose != 0 {
-		return permit.Use{Purpose: purpose, Object: uid}
+		return access.Use{Purpose: purpose, Object: uid}
 	}
-	return permit.Use{Purpose: purposes[r.URL.Path], Object: r.Header.Get(ObjectHeader)}
+	return access.Use{Purpose: purposes[r.URL.Path], Object: r.Header.Get(ObjectHeader)}
 }
 
 // RequireObject returns an error unless the gate has decided about this object. The handler of each
@@ -83,7 +83,7 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, m *logv1.Issue
 	if err != nil {
 		return nil, err
 	}
-	use := permit.Use{Holder: m.HolderKey, Target: view.NodeAt(m.TargetAddress).GetKey(), Purpose: m.Purpose, Object: m.Object}
+	use := access.Use{Holder: m.HolderKey, Target: view.NodeAt(m.TargetAddress).GetKey(), Purpose: m.Purpose, Object: m.Object}
 	if callerKey != use.Holder && callerKey != use.Target {
 		return nil, apierr.PermissionDenied("only the holder and the target of a ticket may request it", "")
 	}
@@ -96,7 +96,7 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, m *logv1.Issue
 }
 
 // requestTicket asks the leader for a ticket, until ctx ends.
-func (g *Gate) requestTicket(ctx context.Context, u permit.Use, address string) (*logv1.IssueTicketResponse, error) {
+func (g *Gate) requestTicket(ctx context.Context, u access.Use, address string) (*logv1.IssueTicketResponse, error) {
 	m := &logv1.IssueTicketRequest{HolderKey: u.Holder, TargetAddress: address, Purpose: u.Purpose, Object: u.Object}
 	for attempt := 0; ; attempt++ {
 		out, err := g.askForTicket(ctx, m, attempt)
@@ -188,7 +188,7 @@ func (g *Gate) verifyTicket(ctx context.Context, c Caller) (*logv1.Ticket, error
 	if !ok || g.knownMember(ctx, signer) == nil || proto.Unmarshal(encoded, ticket) != nil {
 		return nil, apierr.Unauthenticated("the ticket is not signed by a server of this host", "")
 	}
-	return ticket, apierr.From(permit.Check(ticket, c.use, st.LeaderTime))
+	return ticket, apierr.From(access.CheckTicket(ticket, c.use, st.LeaderTime))
 }
 
 // renewTicket replaces the ticket of an open request at a host. Without a leader, the old ticket stays.

@@ -14,7 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -120,7 +120,7 @@ func (b *ticketFixture) expect(want string, from, to *rpctest.Node, path, object
 
 func TestHostAcceptsOnlyTheRightTicket(t *testing.T) {
 	b, path := newTicketFixture(t, true), hostv1connect.HostServiceReadClosureProcedure
-	use := permit.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
+	use := access.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
 	issued, err := gate.RequestTicket(b.second.Server.Gate, t.Context(), use, b.first.Address)
 	if err != nil {
 		t.Fatal(err)
@@ -324,7 +324,7 @@ func firstError[M any](stream *connect.ServerStreamForClient[M], err error) erro
 // A host may call no method of another host without a ticket. A ticket for one method opens no other.
 func TestTicketOpensOnlyItsMethod(t *testing.T) {
 	b := newTicketFixture(t, true)
-	use := permit.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
+	use := access.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
 	issued, err := gate.RequestTicket(b.second.Server.Gate, t.Context(), use, b.first.Address)
 	if err != nil {
 		t.Fatal(err)

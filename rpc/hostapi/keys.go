@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -60,7 +60,7 @@ func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey,
 		if old := view.HostKey(vm); old != nil && old.PublicKey != replaces {
 			return old, nil
 		}
-		if err := gate.Require(ctx, permit.ReachHost); err != nil {
+		if err := gate.Require(ctx, access.ReachHost); err != nil {
 			return nil, err
 		}
 		if err := k.replicateKeyring(ctx, view); err != nil {
@@ -96,7 +96,7 @@ func (k *Keys) replicateKeyring(ctx context.Context, view *cluster.State) error 
 		case len(present) > 0 && !hostkey.HasID(ids, present):
 			return apierr.Unavailable("no server that responds has the present "+hostkey.KeyringFile,
 				"start the other servers, or restore the file (docs/backup.md); 'blixard cluster ca replace' creates another one")
-		case len(ids) == 0 || rekey.IsRetired(view.Authority(), ids[0]): // after a restore, no server may have a secret
+		case len(ids) == 0 || member.UsesRetiredKey(view.Authority(), ids[0]): // after a restore, no server may have a secret
 			if _, err := k.keyring.CreateSecret(); err != nil {
 				return err
 			}

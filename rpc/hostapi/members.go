@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
@@ -37,7 +37,7 @@ func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberReques
 	}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 		Name: req.Name, Address: req.Address, Server: req.Server, Host: req.Host, Level: req.Level, AnyName: req.AnyName,
-		Routes: nettable.CleanRoutes(req.Routes)}}})
+		Routes: network.CleanRoutes(req.Routes)}}})
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
@@ -90,7 +90,7 @@ func (c *Client) OpenTransfer(ctx context.Context, t Transfer) (Stream, error) {
 	req.Header.Set(clusterHeader, c.store.Identity().ClusterID)
 	req.Header.Set(targetHeader, strconv.FormatUint(t.Node, 10))
 	req.Header.Set(shapeHeader, url.QueryEscape(t.Shape))
-	req.Header.Set(gate.ObjectHeader, permit.MigrationObject(t.UID, t.Migration))
+	req.Header.Set(gate.ObjectHeader, access.MigrationObject(t.UID, t.Migration))
 	if req, err = c.gate.WithTicket(req); err != nil {
 		return nil, err
 	}
@@ -179,7 +179,7 @@ func (h TransferHandler) parseTransfer(r *http.Request) (t Transfer, status int,
 	case migrationErr != nil || shapeErr != nil || len(shape) > maxShape:
 		return t, http.StatusBadRequest, errors.New("the headers do not name the guest")
 	}
-	return t, http.StatusForbidden, gate.RequireObject(r.Context(), permit.MigrationObject(t.UID, t.Migration))
+	return t, http.StatusForbidden, gate.RequireObject(r.Context(), access.MigrationObject(t.UID, t.Migration))
 }
 
 // closedStream is a Stream that has ended.
@@ -196,7 +196,7 @@ func (closedStream) CloseWrite() error { return nil }
 func (closedStream) SetWriteDeadline(time.Time) error { return nil }
 
 func (s service) ReadDirectory(ctx context.Context, req *hostv1.ReadDirectoryRequest, stream *connect.ServerStream[hostv1.Chunk]) error {
-	if err := gate.RequireObject(ctx, permit.MigrationObject(req.VmUid, req.MigrationId)); err != nil {
+	if err := gate.RequireObject(ctx, access.MigrationObject(req.VmUid, req.MigrationId)); err != nil {
 		return err
 	}
 	return sendExport(ctx, stream, func(ctx context.Context, w io.Writer) error {
@@ -206,6 +206,6 @@ func (s service) ReadDirectory(ctx context.Context, req *hostv1.ReadDirectoryReq
 
 // OpenDirectory opens the stream of Migrations.ExportDirectory at another host.
 func (c *Client) OpenDirectory(ctx context.Context, address, uid string, migration uint64) (io.ReadCloser, error) {
-	service := c.service(address, permit.MigrationObject(uid, migration))
+	service := c.service(address, access.MigrationObject(uid, migration))
 	return openExport(ctx, service.ReadDirectory, &hostv1.ReadDirectoryRequest{VmUid: uid, MigrationId: migration}, address, "the VM's directory")
 }

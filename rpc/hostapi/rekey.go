@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
@@ -31,12 +31,12 @@ func (k *Keys) Replace(ctx context.Context, ca *logv1.Authority, onlyExposed boo
 	if err != nil {
 		return nil, err
 	}
-	if !onlyExposed || rekey.Exposed(view.Authority()) {
+	if !onlyExposed || member.AreKeysExposed(view.Authority()) {
 		replaceErr := k.replaceKeys(ctx, view, ca)
 		if view, err = k.store.State(ctx, false); err != nil {
 			return nil, err
 		}
-		if replaceErr != nil && (!onlyExposed || rekey.Exposed(view.Authority())) { // otherwise another call was first
+		if replaceErr != nil && (!onlyExposed || member.AreKeysExposed(view.Authority())) { // otherwise another call was first
 			return nil, replaceErr
 		}
 	}
@@ -57,7 +57,7 @@ func (k *Keys) awaitEvicted(ctx context.Context) (*cluster.State, error) {
 		if err != nil {
 			return nil, err
 		}
-		listener := rekey.Listener(view.Authority(), view.Node)
+		listener := member.EvictedListener(view.Authority(), view.Node)
 		// The evicted server may have answered the first read, as the leader.
 		if listener == nil && left {
 			return view, nil

@@ -9,13 +9,13 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostkey"
-	"github.com/blixard/blixard/vmm/secretcache"
+	"github.com/blixard/blixard/vmm/guest/guestconn"
 )
 
 // SealSecret encrypts a value for a PutSecretOp. If the secret has that value, the result is the bytes of its record.
@@ -27,7 +27,7 @@ func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byt
 	if err := k.replicateKeyring(ctx, view); err != nil {
 		return nil, err
 	}
-	if old := view.Secret(name); old != nil && !rekey.IsRetired(view.Authority(), old.Encrypted) {
+	if old := view.Secret(name); old != nil && !member.UsesRetiredKey(view.Authority(), old.Encrypted) {
 		if was, err := k.keyring.Open(hostkey.SecretLabel(name), old.Encrypted); err == nil && bytes.Equal(was, value) {
 			return old.Encrypted, nil
 		}
@@ -57,7 +57,7 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 	}
 	record := view.Secret(name)
 	if record == nil || !view.MayReadSecret(node, uid, name) {
-		return nil, apierr.PermissionDenied(secretcache.ErrDenied.Error(), "")
+		return nil, apierr.PermissionDenied(guestconn.ErrSecretDenied.Error(), "")
 	}
 	value, err := k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
@@ -80,14 +80,14 @@ func (k *Keys) FetchSecret(ctx context.Context, uid, name string) ([]byte, error
 	if status.Identity.Server {
 		value, err := k.openSecret(ctx, status.Identity.ID, uid, name)
 		if apierr.IsDenial(err) {
-			err = secretcache.ErrDenied
+			err = guestconn.ErrSecretDenied
 		}
 		return value, err
 	}
 	return askServers(ctx, status.Servers, func(ctx context.Context, n *logv1.Node) ([]byte, error) {
 		resp, err := k.client.service(n.Address, "").GetVMSecret(ctx, &hostv1.GetVMSecretRequest{VmUid: uid, Name: name})
 		if connect.CodeOf(err) == connect.CodePermissionDenied {
-			return nil, secretcache.ErrDenied
+			return nil, guestconn.ErrSecretDenied
 		}
 		return resp.GetValue(), callError(n, err)
 	})

@@ -19,7 +19,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -202,7 +202,7 @@ func bigState(t *testing.T) *cluster.State {
 		}
 	}
 	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "test", Generation: 1, Settings: policy.Defaults(),
+		ClusterId: "test", Generation: 1, Settings: record.DefaultSettings(),
 		Authority: &logv1.Authority{Certificate: testCA.Certificate, PrivateKey: testCA.PrivateKey},
 		Node:      &logv1.AddNodeOp{Name: "n1", Address: "127.0.0.1:1", Server: true, Host: true, Level: cluster.Level, Key: "n1"},
 	}}})

@@ -1,7 +1,7 @@
 package resource
 
 import (
-	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -11,12 +11,12 @@ import (
 func Address(f *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Address {
 	st := &blixardv1.AddressStatus{Phase: blixardv1.AddressPhase_ADDRESS_PHASE_PENDING, Node: host.GetName(), MoveTime: f.MoveTime}
 	switch {
-	case floating.IsHeld(f, host):
+	case network.IsHeld(f, host):
 		st.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
 	case f.UsedBy != "":
 		st.Phase, st.Message = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE, text.Sentence(text.FloatingInUse.With(f.Address, f.UsedBy))
 	default:
-		st.Message = text.Sentence(floating.WhyPending(f, host))
+		st.Message = text.Sentence(network.WhyNotHeld(f, host))
 	}
 	return &blixardv1.Address{Address: f.Address, Uid: f.Uid, Revision: f.Revision, CreateTime: f.CreateTime, Status: st}
 }

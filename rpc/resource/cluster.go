@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -17,7 +17,7 @@ import (
 )
 
 // DefaultSettings returns the settings of a cluster whose operator has changed none.
-func DefaultSettings() *blixardv1.Settings { return Settings(policy.Defaults()) }
+func DefaultSettings() *blixardv1.Settings { return Settings(record.DefaultSettings()) }
 
 // IsTokenOfNode reports whether a node or one of its local users has created a token.
 func IsTokenOfNode(t *blixardv1.Token, node string) bool {
@@ -30,7 +30,7 @@ func HypervisorName(h blixardv1.Hypervisor) string { return hypervisor.NameOf(lo
 // Settings converts the settings of a cluster.
 func Settings(s *logv1.Settings) *blixardv1.Settings {
 	window := func(lease uint32) *durationpb.Duration {
-		return durationpb.New(time.Duration(policy.Window(s, lease)))
+		return durationpb.New(time.Duration(record.FenceWindow(s, lease)))
 	}
 	return &blixardv1.Settings{
 		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()),

@@ -6,8 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -91,7 +90,7 @@ func (w waitedVM) restartsAlways() bool {
 }
 
 func (w waitedVM) hasFailedPermanently() bool {
-	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || records.HasFinished(w.VM))
+	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM))
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {
@@ -141,7 +140,7 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 		return w.failWait("has ended before it has booted: "+st.Message, "blixard vm logs NAME")
 	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
 		return true, nil
-	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= describe.CrashLoops:
+	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= record.CrashLoops:
 		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard vm logs NAME")
 	}
 	return false, nil
@@ -162,7 +161,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 	if !w.Paused {
 		return w.failWait("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
 	}
-	if records.HasFinished(w.VM) {
+	if record.HasFinished(w.VM) {
 		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
 	}
 	// A guest that waits for disk space has the same phase, and continues by itself.
@@ -176,7 +175,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if w.restartsAlways() {
 		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")
 	}
-	if records.HasFinished(w.VM) { // the caller may need its ports and volumes next
+	if record.HasFinished(w.VM) { // the caller may need its ports and volumes next
 		return w.Deallocated, nil
 	}
 	return w.isObserved() && (w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()), nil

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -29,7 +29,7 @@ func TestFulfils(t *testing.T) {
 		"booting":            boot(logv1.BootState_BOOT_STATE_BOOTING),
 		"booted":             boot(logv1.BootState_BOOT_STATE_BOOTED),
 		"emergency":          boot(logv1.BootState_BOOT_STATE_FAILED),
-		"crash-loop":         func(v *logv1.VM) { v.Status.Failures = describe.CrashLoops },
+		"crash-loop":         func(v *logv1.VM) { v.Status.Failures = record.CrashLoops },
 		"restarted":          func(v *logv1.VM) { v.SpecRevision, v.RestartMark = 9, &logv1.RestartMark{Revision: 10} },
 		"restart-when-built": func(v *logv1.VM) { v.RestartWhenBuilt = true },
 		"restart":            func(v *logv1.VM) { v.RestartMark = &logv1.RestartMark{Attempt: 1, Revision: 10} },

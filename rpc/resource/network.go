@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -77,7 +77,7 @@ func NetworkDetails(view *cluster.State, n *logv1.Node) (notes []string) {
 	if len(report.Addresses) > 0 {
 		notes = append(notes, "addresses: "+strings.Join(report.Addresses, ", "))
 	}
-	if err := view.Addresses().CheckRoutes(n.Name, ipam.NodeRanges(n)); err != nil { // the route was added after the host had joined
+	if err := view.Addresses().CheckRoutes(n.Name, network.NodeRanges(n)); err != nil { // the route was added after the host had joined
 		notes = append(notes, err.Message)
 	}
 	return notes

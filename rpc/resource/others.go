@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -16,7 +16,7 @@ import (
 // Node converts a node of a state.
 func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 	out := &blixardv1.Node{
-		Name: n.Name, Uid: cluster.UIDOf(n), Labels: candidate.Labels(n), Annotations: n.GetTags().GetAnnotations(),
+		Name: n.Name, Uid: cluster.UIDOf(n), Labels: placement.HostLabels(n), Annotations: n.GetTags().GetAnnotations(),
 		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned, Demoted: n.Demoted && cluster.IsServer(n)},
 		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER,
 			Host: n.Host != nil, Message: text.Sentence(view.Unready(n)), Reason: nodeReason(n)},

@@ -15,7 +15,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile/spectest"
+	"github.com/blixard/blixard/rpc/deploy/specfile/spectest"
 )
 
 // fillMessage sets all fields of a message, and the field of each oneof that choose returns.

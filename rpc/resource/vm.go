@@ -9,9 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -25,7 +24,7 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 	return &blixardv1.VM{
 		Name: vm.Name, Uid: vm.Uid, Labels: vm.GetTags().GetLabels(), Annotations: vm.GetTags().GetAnnotations(),
 		Revision: vm.Revision, CreateTime: vm.CreateTime,
-		Spec: Spec(records.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
+		Spec: Spec(record.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
 		DesiredState: desiredState(vm), Status: vmStatus(vm, nodeName), PauseRevision: vm.PauseRevision,
 	}
 }
@@ -51,8 +50,8 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
-			st.GetSpecGeneration()), RestartPending: restartPending(vm), FromTemplate: st.GetFromTemplate(), MemoryMessage: describe.Memory(vm),
-		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: records.HasFinished(vm),
+			st.GetSpecGeneration()), RestartPending: restartPending(vm), FromTemplate: st.GetFromTemplate(), MemoryMessage: record.DescribeMemory(vm),
+		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: record.HasFinished(vm),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
 		if out.Build == nil {
@@ -93,7 +92,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 			})
 		}
 	}
-	out.InService, out.StandInFor = service.InService(vm), vm.StandInFor
+	out.InService, out.StandInFor = network.InService(vm), vm.StandInFor
 	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,
@@ -126,7 +125,7 @@ func isResizing(vm *logv1.VM) bool {
 func exitedCleanly(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
 // staysActive reports whether a host will build and run a VM without another request.
-func staysActive(vm *logv1.VM) bool { return vm.Run && !records.HasFinished(vm) }
+func staysActive(vm *logv1.VM) bool { return vm.Run && !record.HasFinished(vm) }
 
 // restartPending reports whether a VM has yet to restart with its newest spec. RestartWhenBuilt stays
 // set after the restart.

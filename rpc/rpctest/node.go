@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/api"
@@ -132,7 +132,7 @@ func (n *Node) Status() core.Status {
 		if n.World != nil && n.TLS != nil {
 			n.Lock()
 			st.Leading, st.Granted, st.Quorum = n.ID == 1 && !n.Down, !n.Down, !n.Down
-			st.LeaderTime = permit.LeaderTime{Term: 1, Logged: n.Passed}
+			st.LeaderTime = access.LeaderTime{Term: 1, Logged: n.Passed}
 			n.Unlock()
 		}
 	}

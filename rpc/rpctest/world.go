@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -45,7 +45,7 @@ type World struct {
 
 func newWorld(t testing.TB, nodes ...*Node) *World {
 	w := &World{State: cluster.New()}
-	settings := policy.Defaults()
+	settings := record.DefaultSettings()
 	for i, n := range nodes {
 		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}

@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/rights"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -14,17 +13,17 @@ import (
 // one key, and a forged message has no effect.
 type accessChecker struct {
 	commands map[string]*logv1.Command // by principal and request id
-	model    *rights.Model
+	model    *rightsModel
 }
 
 const (
-	withinRights = rights.WithinRights
-	onlyMembers  = rights.OnlyMembers
+	withinRights = WithinRights
+	onlyMembers  = OnlyMembers
 	notForged    = "a forged message has no effect"
 )
 
 func (ck *accessChecker) subscribe(w *env) {
-	ck.model = rights.NewModel(w.World)
+	ck.model = newRightsModel(w.World)
 	eachGeneration(w, func() { ck.commands = map[string]*logv1.Command{} })
 	on(w, func(e world.RequestAccepted) { ck.onRequest(e.Command) })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon.Machine, &e.Output) })

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -22,7 +22,7 @@ type artifactsChecker struct {
 
 // ArtifactRetention returns how long an unused artifact is kept.
 func ArtifactRetention() time.Duration {
-	return cmp.Or(time.Duration(retention.Overridden().ArtifactAge), time.Hour)
+	return cmp.Or(time.Duration(record.OverriddenLimits().ArtifactAge), time.Hour)
 }
 
 func (ck *artifactsChecker) subscribe(w *env) {

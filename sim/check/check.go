@@ -7,14 +7,9 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/audit"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/coverage"
-	"github.com/blixard/blixard/sim/needless"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/services"
-	"github.com/blixard/blixard/sim/watcher"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // Checkers has all checkers of a world. Most of them observe events. The others run when a method is called.
@@ -25,7 +20,7 @@ type env struct {
 	*world.World
 	clients *client.Pool
 	checks  map[string]int // by the name of the checker
-	used    coverage.Fields
+	used    client.UsedFields
 	// before has the records before the newest entry, while checkers observe it.
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
@@ -62,7 +57,7 @@ var Names = []string{
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
 // take to converge.
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
-	e := &env{World: w, clients: clients, checks: map[string]int{}, used: coverage.Fields{}, patience: patience, backupSpecs: map[string][]uint32{}}
+	e := &env{World: w, clients: clients, checks: map[string]int{}, used: client.UsedFields{}, patience: patience, backupSpecs: map[string][]uint32{}}
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 	// layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
@@ -77,9 +72,9 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	} {
 		c.subscribe(e)
 	}
-	needless.SubscribePrompt(w, func() { e.checks["prompt"]++ })
-	services.Subscribe(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
-	audit.Subscribe(audit.Site{World: w, Before: &e.before, Checks: e.checks, HasEffect: func(cmd *logv1.Command, resp *logv1.Response) bool {
+	subscribePrompt(w, func() { e.checks["prompt"]++ })
+	subscribeServices(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
+	subscribeAudits(auditSite{World: w, Before: &e.before, Checks: e.checks, HasEffect: func(cmd *logv1.Command, resp *logv1.Response) bool {
 		return hasRequestedValues(cmd, resp) && tagsMismatch(cmd, resp) == ""
 	}})
 	onGap(e, func(s *cluster.State) { e.before = newest.RecordsOf(s) })
@@ -154,7 +149,7 @@ func (c *Checkers) FitsNowhere(name string) bool {
 func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
 
 // StartWatcher starts a client that watches the cluster, and checks what it receives.
-func (c *Checkers) StartWatcher() { watcher.Start(c.w.World, func() { c.Count("watch") }) }
+func (c *Checkers) StartWatcher() { startWatcher(c.w.World, func() { c.Count("watch") }) }
 
 // Count counts a check that another package has made.
 func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }
@@ -163,4 +158,4 @@ func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }
 func (c *Checkers) Counts() map[string]int { return maps.Clone(c.w.checks) }
 
 // Used returns the fields that the commands in the log have set.
-func (c *Checkers) Used() coverage.Fields { return c.w.used }
+func (c *Checkers) Used() client.UsedFields { return c.w.used }

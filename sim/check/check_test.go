@@ -3,14 +3,14 @@ package check
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // newEnv returns the checkers of a world whose machines are off.
 func newEnv(t *testing.T) *env {
-	settings, err := policy.Complete(nil)
+	settings, err := record.CompleteSettings(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

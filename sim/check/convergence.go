@@ -9,14 +9,12 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/policy"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/voters"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -45,7 +43,7 @@ func (w *env) leaseRecoveryLimit() time.Duration {
 
 // recoveryTime counts the window of a lease twice, because a new leader starts it again.
 func (w *env) recoveryTime(leaseMs uint32) time.Duration {
-	return 2*time.Duration(policy.Window(w.Settings, leaseMs)) + time.Minute
+	return 2*time.Duration(record.FenceWindow(w.Settings, leaseMs)) + time.Minute
 }
 
 // placementLimit is how long a VM may wait although a host is suitable.
@@ -167,7 +165,7 @@ func (w *env) listMismatches() (why []string) {
 	})
 	why = append(why, w.volumeMismatches(v)...)
 	why = append(why, w.sessionsLeft(v)...)
-	why = append(why, voters.Mismatches(w.World, v)...)
+	why = append(why, voteMismatches(w.World, v)...)
 	if w.clients.Tasks > 0 && len(w.StillBroken) == 0 {
 		why = append(why, fmt.Sprintf("%d operators are not done", w.clients.Tasks))
 	}
@@ -256,7 +254,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
 		(!vm.Run || vm.Spec.Restart == logv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
 		return at("has ended, and is not deleted")
-	case !vm.Deallocated && (!vm.Run || records.HasFinished(vm)):
+	case !vm.Deallocated && (!vm.Run || record.HasFinished(vm)):
 		return at("has ended, and is not deallocated")
 	case !vm.Run, vm.Placement.GetHeld():
 		if n != 0 || st.GetPhase() != logv1.Phase_PHASE_STOPPED {

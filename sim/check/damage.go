@@ -7,10 +7,10 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // damageChecker checks that a disk that misbehaves does not destroy a good copy:

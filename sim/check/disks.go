@@ -8,9 +8,9 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/mirrors"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // disksChecker checks that a VM starts with the newest data on each disk, unless its owner gave the

@@ -6,10 +6,9 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/services"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // drainsChecker checks when VMs leave their hosts:
@@ -62,7 +61,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.Index, c.Name, is.Node)
 		case staysOnHost(c.New):
 			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.Index, c.Name, is.Node)
-		case c.New.Run && !hasRoomElsewhere(n, c.New) && !services.HasStandIn(n, c.New):
+		case c.New.Run && !hasRoomElsewhere(n, c.New) && !HasStandIn(n, c.New):
 			w.FailRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.Index, c.Name, is.Node)
 		case under > bound:
 			w.FailRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.Index, under, is.Node, bound)

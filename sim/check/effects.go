@@ -11,11 +11,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // effectsChecker compares each request with what its entry has changed:
@@ -93,7 +93,7 @@ func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response
 	for i := range entry {
 		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
 			cmd := w.access.commands[r.Key]
-			return cmd, records.AnswerOf(r, cmd)
+			return cmd, record.AnswerOf(r, cmd)
 		}
 	}
 	return nil, nil

@@ -8,8 +8,8 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // eventsChecker checks that each important change of a VM or a node has an event in the same entry.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
+	"github.com/blixard/blixard/sim/check/fit"
 )
 
 // fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If

@@ -7,11 +7,11 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
-	"github.com/blixard/blixard/sim/lan"
-	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/holder"
+	"github.com/blixard/blixard/sim/world/lan"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // floatingChecker checks floating addresses:
@@ -83,7 +83,7 @@ func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
 	hasLease, rows := m.Floating.LeaseDeadline > m.BootTime(), m.Floating.Rows
 	for _, h := range ck.held[m] {
 		isAssigned := slices.ContainsFunc(rows, func(f *logv1.FloatingAddress) bool { return f.Uid == h.uid && f.NodeId == m.ID && f.Verified })
-		mayExpire := !slices.Contains(e.Actions, holder.Action{Verb: holder.Release, Address: h.address}) && w.PausedSince(m, h.since-2e9) // until a tick
+		mayExpire := !slices.Contains(e.Actions, netplan.HolderAction{Verb: netplan.Release, Address: h.address}) && w.PausedSince(m, h.since-2e9) // until a tick
 		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !mayExpire {
 			w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", m.Name, h.address, hasLease, e.Answered == h.address)
 		}

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )

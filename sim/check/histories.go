@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
-
-	"github.com/blixard/blixard/sim/history"
 )
 
 // checkHistories checks that the history of each VM name is linearizable. Every operation must
@@ -18,15 +16,15 @@ import (
 func checkHistories(w *env) {
 	checkRealTimeOrder(w)
 	checkConditions(w)
-	byName := history.ByName(w.clients.History)
+	byName := HistoriesByName(w.clients.History)
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		if history.ProvesLinearizable(w.requests.executed, byName[name]) && w.Config.Seed%16 != 0 {
+		if provesLinearizable(w.requests.executed, byName[name]) && w.Config.Seed%16 != 0 {
 			continue
 		}
 		w.checks["histories"] += len(byName[name])
-		switch porcupine.CheckOperationsTimeout(history.Model, byName[name], 30*time.Second) {
+		switch porcupine.CheckOperationsTimeout(HistoryModel, byName[name], 30*time.Second) {
 		case porcupine.Illegal:
-			w.FailRun("histories are linearizable", "VM %s:\n%s", name, history.Text(byName[name]))
+			w.FailRun("histories are linearizable", "VM %s:\n%s", name, historyText(byName[name]))
 		case porcupine.Unknown:
 			w.CountEvent("HistoryTooHard")
 		}

@@ -7,9 +7,8 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/updates"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -24,7 +23,7 @@ type imagesChecker struct {
 const (
 	oneImage   = "a tag names one image"
 	keepsTag   = "a tag changes only on request"
-	keepsImage = updates.KeepsImage
+	keepsImage = KeepsImage
 )
 
 func (ck *imagesChecker) subscribe(w *env) {

@@ -6,9 +6,8 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/intent"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // intentChecker runs package intent, and checks that a client gets the answer that the log has.
@@ -21,7 +20,7 @@ func (ck *intentChecker) subscribe(w *env) {
 	eachGeneration(w, func() { ck.answers = map[string]*logv1.Response{} })
 	on(w, func(e world.EntryApplied) {
 		w.checks["intent"]++
-		intent.CheckEntry(w.World, w.before, e.Changes, w.access.acceptedCommand(e.Changes))
+		checkOrders(w.World, w.before, e.Changes, w.access.acceptedCommand(e.Changes))
 		if cmd, resp := w.requestOf(e.Changes); cmd != nil {
 			key := cmd.Principal + "\x00" + cmd.RequestId
 			ck.answers[key] = cmp.Or(ck.answers[key], resp)
@@ -36,7 +35,7 @@ func (ck *intentChecker) subscribe(w *env) {
 	})
 	on(w, func(world.RestoreBegun) { ck.saved = w.Saved })
 	onGap(w, func(s *cluster.State) {
-		intent.CheckRestore(w.World, ck.saved, newest.RecordsOf(s))
+		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(s))
 		ck.saved = nil
 	})
 }

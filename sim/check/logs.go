@@ -6,9 +6,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/sim/disk"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/disk"
 )
 
 // logsChecker checks Raft's log matching on the durable entries of all disks. Two logs that share an

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // memoryChecker checks that a guest's boot memory stays reserved on its host while it runs, regardless

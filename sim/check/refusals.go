@@ -2,10 +2,10 @@ package check
 
 import (
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/sim/check/refusals"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/refusals"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // refusalsChecker compares each answer with the prediction of package refusals.

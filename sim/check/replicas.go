@@ -5,15 +5,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/placement"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/mirrors"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // replicasChecker checks replicated volumes:
@@ -143,7 +143,7 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
 	n := &w.Newest
 	site := copies.Site{
-		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: candidate.Labels,
+		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: placement.HostLabels,
 		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return true },
 	}
 	for subset := 1; subset < 1<<len(holders); subset++ {

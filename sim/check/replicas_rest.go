@@ -8,9 +8,9 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // isUsable reports whether a host is a member that does not stay broken.

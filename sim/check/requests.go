@@ -5,11 +5,11 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // requestsChecker checks that a request is executed at most once. A request that was refused because
@@ -54,7 +54,7 @@ func (ck *requestsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 		if at := ck.expired[d.Key]; at != 0 {
 			w.FailRun("a request is executed once", "%q, which was refused at index %d, is executed at %d", d.Key, at, d.Index)
 		}
-		if revision, _ := command.RequestRevision(d.Key[strings.LastIndexByte(d.Key, 0)+1:]); revision < n.Meta.GetRestored() {
+		if revision, _ := record.RequestRevision(d.Key[strings.LastIndexByte(d.Key, 0)+1:]); revision < n.Meta.GetRestored() {
 			w.FailRun("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d", d.Key, n.Meta.Restored, d.Index)
 		}
 		ck.executed[d.Key] = d.Index

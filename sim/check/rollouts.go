@@ -1,7 +1,7 @@
 package check
 
 import (
-	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/world"
 )
 

@@ -9,11 +9,10 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/services"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // routesChecker checks routed networks, by the plans that package netplan derives on each host:
@@ -205,7 +204,7 @@ func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string)
 			why = append(why, fmt.Sprintf("%s leaves out port %d of %s, and the VM does not show it", m.Name, c.Port, c.VmUid))
 		}
 	}
-	return append(why, services.Mismatches(w.World, m)...)
+	return append(why, serviceMismatches(w.World, m)...)
 }
 
 // entries is a plan as a set of lines.

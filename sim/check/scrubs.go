@@ -5,9 +5,9 @@ import (
 
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/mirrors"
 )
 
 // scrubsChecker compares the results of verifications with the files:

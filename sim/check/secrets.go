@@ -1,12 +1,9 @@
 package check
 
-import (
-	"github.com/blixard/blixard/sim/secrecy"
-	"github.com/blixard/blixard/sim/world"
-)
+import "github.com/blixard/blixard/sim/world"
 
 // secretsChecker connects package secrecy to the log.
-type secretsChecker struct{ secrecy.Checker }
+type secretsChecker struct{ secretsModel }
 
 func (ck *secretsChecker) subscribe(w *env) {
 	eachGeneration(w, func() { *ck = secretsChecker{} })

@@ -5,9 +5,8 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -85,7 +84,7 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 		return
 	}
 	w.checks["specs"]++
-	if want := nixstore.Path(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
+	if want := world.StorePath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
 		w.FailRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
@@ -112,7 +111,7 @@ func (ck *specsChecker) onGuestStart(w *env, g *world.Guest) {
 		return
 	}
 	w.checks["specs"]++
-	if want := nixstore.Path(g.Instance.UID, spec); g.Runner != want {
+	if want := world.StorePath(g.Instance.UID, spec); g.Runner != want {
 		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
 			g.Machine.Name, g.Instance, g.Runner, g.Dir.SpecGeneration, want)
 	}

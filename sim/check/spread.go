@@ -4,10 +4,9 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/fit"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/services"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // spreadChecker checks that a VM goes to the suitable host with the lowest load. A host that has the
@@ -31,7 +30,7 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	}
 	w.checks["spread"]++
 	chosen := n.Nodes[p.NodeId]
-	isSpread := slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return services.Crowding(n, vm, o) > 0 })
+	isSpread := slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return crowding(n, vm, o) > 0 })
 	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
 		c, a := o.Host.Facts.Capacity, o.Host.Allocated
 		load := max(
@@ -39,7 +38,7 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),
 			float64(a.GetDiskMib())/float64(c.DiskMib))
 		if isSpread {
-			return load + services.Crowding(n, vm, o)
+			return load + crowding(n, vm, o)
 		}
 		if slices.Contains(vm.Runner.GetNodes(), o.Id) {
 			return load - 1

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -59,7 +59,7 @@ func (w *env) hasRunOnlyAfterBackup(vm *logv1.VM, d *world.Dir) bool {
 		return false
 	}
 	saved := w.Backup.VMByUID(vm.Uid)
-	return saved != nil && records.HasFinished(saved) && d.RunGeneration < vm.RunGeneration && vm.Status.Attempt == saved.Status.Attempt
+	return saved != nil && record.HasFinished(saved) && d.RunGeneration < vm.RunGeneration && vm.Status.Attempt == saved.Status.Attempt
 }
 
 // leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.

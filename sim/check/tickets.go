@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -46,15 +46,15 @@ func (ck *ticketsChecker) subscribe(w *env) {
 
 func (w *env) requestTickets(leader *world.Machine) {
 	state, now := leader.Daemon.Node.State(), leader.Daemon.Node.Status().LeaderTime
-	var uses []permit.Use
+	var uses []access.Use
 	state.VMs("", func(vm *logv1.VM) bool {
-		migration := permit.MigrationObject(vm.Uid, vm.Migration.GetId())
+		migration := access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
-			permit.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
-			permit.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
-			permit.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
-			permit.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
-			permit.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
+			access.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
+			access.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
+			access.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
+			access.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
+			access.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
 		return len(uses) < 40
 	})
 	for _, target := range w.Machines[:min(len(w.Machines), 8)] {
@@ -72,18 +72,18 @@ func (w *env) requestTickets(leader *world.Machine) {
 				}
 			}
 		}
-		u := permit.Use{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
+		u := access.Use{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
 		if ticket, _ := state.IssueTicket(u, now); ticket != nil && !target.Server {
 			w.showTicketLate(ticket, u, target, leader.Generation)
 		}
 	}
 }
 
-func needsTicket(state *cluster.State, host uint64, u permit.Use) (needs bool) {
+func needsTicket(state *cluster.State, host uint64, u access.Use) (needs bool) {
 	target := state.Member(u.Target).GetId()
 	state.VMs("", func(vm *logv1.VM) bool {
 		from, to := vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()
-		isMigration := u.Object == permit.MigrationObject(vm.Uid, vm.Migration.GetId())
+		isMigration := u.Object == access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		mentions := func() bool {
 			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
 				slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return bytes.Contains(logv1.Encode(g), []byte(u.Object)) }))
@@ -107,17 +107,17 @@ func needsTicket(state *cluster.State, host uint64, u permit.Use) (needs bool) {
 }
 
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
-func (w *env) showTicketLate(ticket *logv1.Ticket, u permit.Use, host *world.Machine, generation uint64) {
+func (w *env) showTicketLate(ticket *logv1.Ticket, u access.Use, host *world.Machine, generation uint64) {
 	w.RunLater(int64(ticketLimit), func() {
 		if d := host.Daemon; d != nil && !w.PausedSince(host, w.Now-int64(time.Second)) && host.Generation == generation &&
-			permit.Check(ticket, u, d.Node.Status().LeaderTime) == nil {
+			access.CheckTicket(ticket, u, d.Node.Status().LeaderTime) == nil {
 			w.FailRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})
 }
 
 // ordersUse reports whether the orders of a state make a node send a request.
-func ordersUse(state *cluster.State, u permit.Use) bool {
+func ordersUse(state *cluster.State, u access.Use) bool {
 	holder, target := state.Member(u.Holder), state.Member(u.Target)
 	if holder == nil || target == nil {
 		return false
@@ -127,7 +127,7 @@ func ordersUse(state *cluster.State, u permit.Use) bool {
 	}
 	_, assignments := state.Assignments(holder.Id, 0)
 	return cluster.IsServer(holder) || slices.ContainsFunc(assignments, func(a *logv1.Assignment) bool {
-		return is(permit.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
+		return is(access.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
 			is(a.Runner.GetStorePath(), a.RunnerAddresses...) || is(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...) ||
 			slices.ContainsFunc(a.Sources, func(s *logv1.ArtifactSource) bool { return is(s.Artifact.Digest, s.Addresses...) })
 	}) || slices.ContainsFunc(state.Preparations(holder.Id), func(p *logv1.Preparation) bool { return is(p.Runner.GetStorePath(), p.Addresses...) })

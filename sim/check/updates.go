@@ -6,14 +6,11 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/nixstore"
-	"github.com/blixard/blixard/sim/updates"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // updatesChecker checks the spec of a VM after each accepted request:
@@ -61,7 +58,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 			w.FailRun(promise, "index %d: %s after %v\nbefore: %v\nafter: %v", n.Index, what, oneofValue(cmd, "op"), was, is)
 		}
 	}
-	change := updates.Change{Old: was, New: is, Require: require}
+	change := imageChange{Old: was, New: is, Require: require}
 	pins, restart, rebuilt, restored := was.GetPins(), false, false, -1
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
@@ -72,7 +69,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		require(was.SpecGeneration == cmp.Or(op.SpecGeneration, was.SpecGeneration), asWritten, "the condition is ignored")
 		require(hasUpdate(was.WrittenSpec, is.WrittenSpec, op), asWritten, "the written spec is wrong")
 		change.CheckUpdate(op, w.images.resolveTag)
-		if restart = op.Restart; nixstore.Path("", was.Spec) != nixstore.Path("", is.Spec) {
+		if restart = op.Restart; world.StorePath("", was.Spec) != world.StorePath("", is.Spec) {
 			pins = n.Meta.Pins
 		}
 	case *logv1.BuildVMOp:
@@ -121,13 +118,13 @@ func withCopies(spec *logv1.VMSpec, copies uint32) *logv1.VMSpec {
 func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 	list := ck.history[was.Uid]
 	runs := func(g *logv1.Generation) bool {
-		return was.Placement != nil && !records.HasEnded(was) && g.SpecGeneration == was.Status.GetSpecGeneration()
+		return was.Placement != nil && !record.HasEnded(was) && g.SpecGeneration == was.Status.GetSpecGeneration()
 	}
 	if restored >= 0 && !runs(list[restored]) {
 		list = slices.Delete(list, restored, restored+1)
 	}
 	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
-	cut := max(0, len(list)-cmp.Or(retention.Overridden().Generations, keptSpecs))
+	cut := max(0, len(list)-cmp.Or(record.OverriddenLimits().Generations, keptSpecs))
 	ck.history[was.Uid] = append(slices.DeleteFunc(slices.Clone(list[:cut]), func(g *logv1.Generation) bool { return !runs(g) }), list[cut:]...)
 }
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {

@@ -1,12 +1,9 @@
 package check
 
-import (
-	"github.com/blixard/blixard/sim/voters"
-	"github.com/blixard/blixard/sim/world"
-)
+import "github.com/blixard/blixard/sim/world"
 
 // votesChecker checks each change of the voters: see package voters.
-type votesChecker struct{ model voters.Model }
+type votesChecker struct{ model votesModel }
 
 func (ck *votesChecker) subscribe(w *env) {
 	onGap(w, ck.model.Load)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 )
 
 // The witness checker proves linearizability cheaply, with the log order as the witness. No response may be

@@ -8,7 +8,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/history"
 )
 
 // The witness detects a stale response across VM names, and proves only histories that fit the model
@@ -41,20 +40,20 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 
 	lost := &client.Operation{Client: 1, Verb: client.Delete, Name: "a", Call: 3 * s, Unknown: true, Key: "done"}
 	gone := &client.Operation{Client: 2, Verb: client.Get, Name: "a", Call: 5 * s, Return: 6 * s, Revision: 12}
-	ops := history.ByName([]*client.Operation{made, lost, gone})["a"]
+	ops := HistoriesByName([]*client.Operation{made, lost, gone})["a"]
 	executed := map[string]uint64{}
-	if history.ProvesLinearizable(executed, ops) {
+	if provesLinearizable(executed, ops) {
 		t.Error("it is gone, and nothing is known to have deleted it: that is proven")
 	}
 	executed["done"] = 11
-	if !history.ProvesLinearizable(executed, ops) {
+	if !provesLinearizable(executed, ops) {
 		t.Error("created, deleted in nobody's hearing, and gone is not proven")
 	}
 	executed["done"] = 13
-	if history.ProvesLinearizable(executed, ops) {
+	if provesLinearizable(executed, ops) {
 		t.Error("gone before it was deleted is proven")
 	}
-	if porcupine.CheckOperations(history.Model, ops) != true {
+	if porcupine.CheckOperations(HistoryModel, ops) != true {
 		t.Error("the search does not find what the witness does not know")
 	}
 }

@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // An admin invites, changes and removes a few users. Intruders know every token and every
@@ -70,7 +70,7 @@ func (c *client) manageUsers() {
 		name, role := chance.Pick(r, UserNames...), min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
 		token := &logv1.Token{}
 		x := r.IntN(20)
-		if rekey.Exposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
+		if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
 			x = 19
 		}
 		switch {

@@ -3,7 +3,7 @@ package client
 import (
 	"strings"
 
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -18,7 +18,7 @@ type answers struct {
 
 func (a *answers) follow(w *world.World) {
 	a.records, a.displaced = map[string]*logv1.DedupeRecord{}, map[string]uint64{}
-	limit := retention.Current().Answers
+	limit := record.CurrentLimits().Answers
 	world.Observe(w, func(e world.StateLoaded) {
 		if !e.Gap {
 			return

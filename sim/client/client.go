@@ -10,9 +10,9 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/clock"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world"
 )
 

@@ -2,7 +2,7 @@ package client
 
 import (
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/retention"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -25,7 +25,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		c.readRevision()
 	}
 	revision := c.revision
-	if user := c.userName(); c.random && c.pool.countAhead(user) < retention.Current().FutureRefusals {
+	if user := c.userName(); c.random && c.pool.countAhead(user) < record.CurrentLimits().FutureRefusals {
 		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
 			revision += 1 + c.rand.Uint64N(300)
 			c.pool.ahead[user] = append(c.pool.ahead[user], revision)

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // Careful clients change only the VM that they have read: their changes have its uid and its

@@ -6,7 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // Some clients pull container images and run VMs with them. As with explorers, all checkers except

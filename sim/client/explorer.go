@@ -12,9 +12,9 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/lan"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/lan"
 )
 
 // An explorer is a client that uses all of the API. Operations and fields come from the schema of

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/coverage"
 )
 
 // Explorers use each operation that clients have, and set each of its fields. The soak
@@ -19,7 +18,7 @@ func TestExplorersSetEveryField(t *testing.T) {
 		m.NodeName = m.Name
 	}
 	r := rand.New(rand.NewPCG(1, 1))
-	c, used := p.newClient(true), coverage.Fields{}
+	c, used := p.newClient(true), UsedFields{}
 	for _, f := range clientOps {
 		for i := range 16000 {
 			p.Workload.Templates = float64(i % 2) // with templates, explorers have no process VM
@@ -33,6 +32,6 @@ func TestExplorersSetEveryField(t *testing.T) {
 		messages = append(messages, f.Message())
 	}
 	for _, name := range used.Missing(messages...) {
-		t.Errorf("explorers never set %s: add values for it to vocabulary, or a reason to sim/coverage", name)
+		t.Errorf("explorers never set %s: add values for it to vocabulary, or a reason to sim/client", name)
 	}
 }

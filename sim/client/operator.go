@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/epoch"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/member"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -223,9 +223,9 @@ func (p *Pool) needsConfirmation(node uint64) bool {
 	n := &p.w.Newest
 	h := n.Nodes[node].GetHost()
 	isContained := h.GetFacts().GetHoldsForks()
-	isCopy := len(h.GetRefusedMachineIds()) > 0 && epoch.HasEvent(n.Nodes[node], epoch.Cloned, h.RefusedBoot)
+	isCopy := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], member.EventCloned, h.RefusedBoot)
 	return !p.Workload.Frugal || isCopy || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
-		at := records.PlacementOn(vm, node)
+		at := record.PlacementOn(vm, node)
 		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetImage() == nil)
 	})
 }
@@ -246,5 +246,5 @@ func (o *Operator) hasOwningBootEnded() bool {
 // awaitsRebootConfirmation reports whether the machine gets no lease until its operator confirms the reboot.
 func (o *Operator) awaitsRebootConfirmation() bool {
 	n := o.w.Newest.Nodes[o.m.ID] // a late Sync of an earlier boot may be the last that was refused
-	return n.GetHost().GetRefusedBoot() != "" && epoch.HasEvent(n, epoch.Refused, o.m.BootID) && o.hasOwningBootEnded()
+	return n.GetHost().GetRefusedBoot() != "" && member.HasEvent(n, member.EventRefused, o.m.BootID) && o.hasOwningBootEnded()
 }

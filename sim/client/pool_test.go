@@ -4,13 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // newTestPool returns the clients of a world with one server, which is off.
 func newTestPool(t *testing.T, mix *Workload) *Pool {
-	settings, err := policy.Complete(nil)
+	settings, err := record.CompleteSettings(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // Some clients use a session to pause a VM, take a snapshot or create a volume temporarily. Half of

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/world"
 )
 

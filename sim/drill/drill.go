@@ -20,16 +20,14 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/mirrors"
-	"github.com/blixard/blixard/sim/needless"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/services"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -116,7 +114,7 @@ func (w *env) expectNoBlame() {
 		})
 		for _, c := range e.Changes {
 			if e, _ := c.Record.(*logv1.Event); slices.Contains(blames, e.GetType()) && !(mayDrop && e.Type == "CopyDropped") {
-				w.FailRun(needless.NotBlamed, "index %d: no machine has failed, and %s has the event %s", c.Index, e.Node, e.Type)
+				w.FailRun(check.NotBlamed, "index %d: no machine has failed, and %s has the event %s", c.Index, e.Node, e.Type)
 			}
 		}
 	})
@@ -434,7 +432,7 @@ func drillDrain(w *env, r *rand.Rand) {
 		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
 		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
 		if first && !leaves && strings.HasSuffix(move.Message, text.Sentence(text.AwaitsStandIn.With())) {
-			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return services.HasStandIn(n, vm) })
+			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return check.HasStandIn(n, vm) })
 			break
 		}
 		if first && strings.Contains(move.Message, "the last healthy replica, and runs until") && !leaves && !vm.Placement.Held {

@@ -3,8 +3,7 @@ package fault
 import (
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -76,9 +75,9 @@ func (f CopyServer) inject(w *target) bool {
 		case "isolated":
 			Isolate{m.Number(), f.For / 2}.inject(w)
 		case "mute": // the original receives messages while the leader replaces it
-			var links []network.Link
+			var links []world.Link
 			for _, to := range w.Machines {
-				links = append(links, network.Link{From: m.Index, To: to.Index})
+				links = append(links, world.Link{From: m.Index, To: to.Index})
 			}
 			w.cutLinks(f, f.For, links)
 		}

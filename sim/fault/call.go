@@ -7,7 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/fieldtext"
+	"github.com/blixard/blixard/sim/seed/fieldtext"
 )
 
 // Call is a client operation as a step of a transcript. Ask implements Fault, so that it can be

@@ -5,11 +5,11 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/mirrors"
-	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // The faults of this file strike the disk under one copy of a replicated volume, the writer's or a mirror's.

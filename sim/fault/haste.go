@@ -6,10 +6,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -73,7 +73,7 @@ func (in *Injector) startAmbushes() {
 
 // subjectVolume returns the name of the volume that an operation has changed, or "".
 func subjectVolume(op *client.Operation) string {
-	if kind, name := command.Subject(op.Command); kind == logv1.Kind_KIND_VOLUME && op.Error == nil {
+	if kind, name := record.SubjectOf(op.Command); kind == logv1.Kind_KIND_VOLUME && op.Error == nil {
 		return name
 	}
 	return ""

@@ -4,8 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -18,10 +17,10 @@ type Isolate struct {
 func (Isolate) draw(d drawer) Fault { return Isolate{d.drawNode(), d.drawDuration()} }
 
 func (f Isolate) inject(w *target) bool {
-	var links []network.Link
+	var links []world.Link
 	for _, m := range w.Machines {
 		if m.Index != int(f.Node) {
-			links = append(links, network.Link{From: m.Index, To: int(f.Node)}, network.Link{From: int(f.Node), To: m.Index})
+			links = append(links, world.Link{From: m.Index, To: int(f.Node)}, world.Link{From: int(f.Node), To: m.Index})
 		}
 	}
 	return w.cutLinks(f, f.For, links)
@@ -36,11 +35,11 @@ type Split struct {
 func (Split) draw(d drawer) Fault { return Split{d.drawSide(), d.drawDuration()} }
 
 func (f Split) inject(w *target) bool {
-	var links []network.Link
+	var links []world.Link
 	for _, a := range w.Machines {
 		for _, b := range w.Machines {
 			if sideOf(f.Side, a) != sideOf(f.Side, b) {
-				links = append(links, network.Link{From: a.Index, To: b.Index})
+				links = append(links, world.Link{From: a.Index, To: b.Index})
 			}
 		}
 	}
@@ -57,11 +56,11 @@ type Bridge struct {
 func (Bridge) draw(d drawer) Fault { return Bridge{d.drawNode(), d.drawSide(), d.drawDuration()} }
 
 func (f Bridge) inject(w *target) bool {
-	var links []network.Link
+	var links []world.Link
 	for _, a := range w.Machines {
 		for _, b := range w.Machines {
 			if a.Number() != f.Node && b.Number() != f.Node && sideOf(f.Side, a) != sideOf(f.Side, b) {
-				links = append(links, network.Link{From: a.Index, To: b.Index})
+				links = append(links, world.Link{From: a.Index, To: b.Index})
 			}
 		}
 	}
@@ -80,11 +79,11 @@ func (Partial) draw(d drawer) Fault {
 
 func (f Partial) inject(w *target) bool {
 	r := chance.Stream(uint64(f.Draw), "partial")
-	var links []network.Link
+	var links []world.Link
 	for _, a := range w.Machines {
 		for _, b := range w.Machines {
 			if a != b && r.IntN(100) < f.Percent {
-				links = append(links, network.Link{From: a.Index, To: b.Index})
+				links = append(links, world.Link{From: a.Index, To: b.Index})
 			}
 		}
 	}
@@ -100,10 +99,10 @@ type OneWay struct {
 func (OneWay) draw(d drawer) Fault { return OneWay{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
 func (f OneWay) inject(w *target) bool {
-	return w.cutLinks(f, f.For, []network.Link{{From: int(f.From), To: int(f.To)}})
+	return w.cutLinks(f, f.For, []world.Link{{From: int(f.From), To: int(f.To)}})
 }
 
-func (w *target) cutLinks(f Fault, d time.Duration, links []network.Link) bool {
+func (w *target) cutLinks(f Fault, d time.Duration, links []world.Link) bool {
 	for _, l := range links {
 		w.Net.Cut[l]++
 	}
@@ -124,7 +123,7 @@ type Clog struct {
 func (Clog) draw(d drawer) Fault { return Clog{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
 func (f Clog) inject(w *target) bool {
-	w.Net.Clog[network.Link{From: int(f.From), To: int(f.To)}] = w.Now + int64(f.For)
+	w.Net.Clog[world.Link{From: int(f.From), To: int(f.To)}] = w.Now + int64(f.For)
 	return f.From != f.To
 }
 
@@ -143,7 +142,7 @@ func (f Capacity) inject(w *target) bool {
 	if w.MachineAt(f.Node) == nil || w.Net.Throttled[int(f.Node)] != nil {
 		return false
 	}
-	w.Net.Throttled[int(f.Node)] = &network.Pipe{PerSecond: int64(f.KiB) << 10}
+	w.Net.Throttled[int(f.Node)] = &world.Pipe{PerSecond: int64(f.KiB) << 10}
 	w.undoAfter(f, f.For, func() { delete(w.Net.Throttled, int(f.Node)) })
 	return true
 }

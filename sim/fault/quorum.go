@@ -4,8 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -58,10 +57,10 @@ func (in *Injector) HealQuorum(draw uint64) bool {
 type cutOff struct{ Node world.Number }
 
 func (f cutOff) inject(w *target) bool {
-	var links []network.Link
+	var links []world.Link
 	for _, m := range w.Machines {
 		if !slices.Contains(w.StillBroken, m) {
-			links = append(links, network.Link{From: m.Index, To: int(f.Node)}, network.Link{From: int(f.Node), To: m.Index})
+			links = append(links, world.Link{From: m.Index, To: int(f.Node)}, world.Link{From: int(f.Node), To: m.Index})
 		}
 	}
 	return w.cutLinks(f, untilHealed, links)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -39,7 +38,7 @@ func (f Echo) inject(w *target) bool {
 // Apply must tolerate the late proposals of a deposed leader.
 type Reproposal struct{ Back int }
 
-func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(network.MaxProposals)} }
+func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(world.MaxProposals)} }
 
 func (f Reproposal) inject(w *target) bool {
 	leader := w.Leader()

@@ -5,10 +5,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -57,7 +57,7 @@ func (f Settle) inject(w *target) bool {
 		ServerAbsenceMs: uint32(f.Layers * 5),
 		CatchUpMib:      uint32(f.Overcommit / 100), CopyAbsenceMs: uint32(f.MaxVM.Milliseconds()), DefaultCopies: uint32(f.Drift / 100_000),
 	}
-	next, err := policy.Merge(w.Settings, given)
+	next, err := record.MergeSettings(w.Settings, given)
 	if err != nil {
 		return false
 	}

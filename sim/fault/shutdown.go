@@ -3,7 +3,7 @@ package fault
 import (
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 

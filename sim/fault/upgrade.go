@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 

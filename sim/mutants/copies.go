@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -112,7 +111,7 @@ func (c copiedVM) awaitSet(hasMirror bool) {
 	c.Until("the set changes", 10*time.Minute, func() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 == hasMirror })
 }
 
-func (c copiedVM) cutStreams() { c.Net.Cut[network.Link{From: c.writer.Index, To: c.mirror.Index}]++ }
+func (c copiedVM) cutStreams() { c.Net.Cut[world.Link{From: c.writer.Index, To: c.mirror.Index}]++ }
 
 func (c copiedVM) finish() {
 	clear(c.Net.Cut)

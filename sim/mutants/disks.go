@@ -7,9 +7,9 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
 )
 
 // The promises about disks that misbehave.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/audit"
+	"github.com/blixard/blixard/sim/check"
 )
 
 // Mutant is one planted bug.
@@ -86,8 +86,8 @@ const maxEvents = 1_000_000
 func (m Mutant) Search(first uint64, seeds int) Find {
 	start := time.Now()
 	f := Find{Name: m.Name}
-	audit.Disabled = !slices.ContainsFunc(m.Caught, func(promise string) bool { return slices.Contains(audit.Promises, promise) })
-	defer func() { audit.Disabled = false }()
+	check.AuditsDisabled = !slices.ContainsFunc(m.Caught, func(promise string) bool { return slices.Contains(check.AuditPromises, promise) })
+	defer func() { check.AuditsDisabled = false }()
 	take := func(r sim.Result) bool {
 		f.Simulated += r.Simulated
 		if r.Failure == nil {

@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -146,8 +146,8 @@ func TestProductionHasNoPlantedBugs(t *testing.T) {
 		if err != nil {
 			t.Fatalf("go list: %v\n%s", err, out)
 		}
-		if got := slices.Contains(strings.Fields(string(out)), module+"sim/mutant"); got != want {
-			t.Errorf("%s imports sim/mutant: %t, want %t; scripts/mutants save removes planted bugs", program, got, want)
+		if got := slices.Contains(strings.Fields(string(out)), module+"sim/mutants/mutant"); got != want {
+			t.Errorf("%s imports sim/mutants/mutant: %t, want %t; scripts/mutants save removes planted bugs", program, got, want)
 		}
 	}
 }

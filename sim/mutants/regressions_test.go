@@ -12,9 +12,8 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/lan"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/lan"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -235,7 +234,7 @@ func isolateSuccessor(s *sim.Story) {
 	s.Inject(fault.Pause{Node: first.Number(), For: time.Hour})
 	s.Until("the holder yields", time.Minute, func() bool { return !first.Floating.Holds(floatingAddress) })
 	second := holderOtherThan(s, first)
-	for _, link := range []network.Link{{From: first.Index, To: second.Index}, {From: second.Index, To: first.Index}} {
+	for _, link := range []world.Link{{From: first.Index, To: second.Index}, {From: second.Index, To: first.Index}} {
 		s.Net.Cut[link]++
 	}
 	s.Until("the first holder takes the address again", time.Minute, func() bool { return first.Floating.Holds(floatingAddress) })

@@ -4,23 +4,19 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/audit"
-	"github.com/blixard/blixard/sim/intent"
-	"github.com/blixard/blixard/sim/needless"
-	"github.com/blixard/blixard/sim/refusals"
-	"github.com/blixard/blixard/sim/rights"
-	"github.com/blixard/blixard/sim/watcher"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/check/refusals"
 )
 
 // requestBugs leave the records consistent. Only a comparison with the requests, or with what was possible, shows them.
 var requestBugs = []Mutant{
-	{Name: "RestoreUncordons", What: "a restore ends all cordons and drains", Caught: []string{intent.Restored}, Harder: hastyRestores},
-	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{intent.OnRequest}, Harder: sim.Exploring},
-	{Name: "NewLabelsNotIndexed", What: "a list finds a VM by its first labels", Caught: []string{watcher.ReadsOptions}, Harder: sim.Exploring},
-	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{rights.WithinRights}, Harder: busyUsers},
+	{Name: "RestoreUncordons", What: "a restore ends all cordons and drains", Caught: []string{check.RestoresOrders}, Harder: hastyRestores},
+	{Name: "KeepDisksIgnored", What: "a VM is deleted with its disks despite keep_disks", Caught: []string{check.ChangesOnRequest}, Harder: sim.Exploring},
+	{Name: "NewLabelsNotIndexed", What: "a list finds a VM by its first labels", Caught: []string{check.ReadsOptions}, Harder: sim.Exploring},
+	{Name: "OperatorUpdates", What: "the role operator may change specs", Caught: []string{check.WithinRights}, Harder: busyUsers},
 	{
 		Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created",
-		Caught: []string{rights.OnlyMembers, rights.SpentOnce}, Harder: manyTokens,
+		Caught: []string{check.OnlyMembers, check.SpentOnce}, Harder: manyTokens,
 	},
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
 	{Name: "DrainedHostUncordoned", What: "an uncordon is accepted during a drain", Caught: []string{refusals.Refused}, Harder: haste},
@@ -29,17 +25,17 @@ var requestBugs = []Mutant{
 		Harder: func(c *sim.Config) { only(c, "PowerLoss"); c.Mix.Frugal = true },
 	},
 	{
-		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{needless.NotBlamed},
+		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
 		Harder: func(c *sim.Config) { only(c, "Reboot") },
 	},
-	{Name: "RebootPlacesNothing", What: "waiting VMs don't notice that a host is back", Caught: []string{needless.Prompt}, Harder: sim.Crashes},
-	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{audit.Follows}, Harder: sim.Migrations},
-	{Name: "AllowedPortPublished", What: "a VM publishes a port that a network may connect to", Caught: []string{audit.Tried}},
-	{Name: "PublishedPortAllowed", What: "a network may connect to a port that a VM publishes", Caught: []string{audit.Tried}},
-	{Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port", Caught: []string{audit.Tried}},
-	{Name: "RetiredKeyAccepted", What: "a secret is stored under a key that was replaced", Caught: []string{audit.Tried}, Harder: sim.Intruders},
-	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{audit.ShimRules}},
-	{Name: "ForwardAtEachTick", What: "a server forwards an open request at each tick", Caught: []string{audit.NodeRules}, Harder: sim.LossyNetwork},
+	{Name: "RebootPlacesNothing", What: "waiting VMs don't notice that a host is back", Caught: []string{check.PlacedPromptly}, Harder: sim.Crashes},
+	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{check.FollowsEntry}, Harder: sim.Migrations},
+	{Name: "AllowedPortPublished", What: "a VM publishes a port that a network may connect to", Caught: []string{check.AnswersTrials}},
+	{Name: "PublishedPortAllowed", What: "a network may connect to a port that a VM publishes", Caught: []string{check.AnswersTrials}},
+	{Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port", Caught: []string{check.AnswersTrials}},
+	{Name: "RetiredKeyAccepted", What: "a secret is stored under a key that was replaced", Caught: []string{check.AnswersTrials}, Harder: sim.Intruders},
+	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{check.ShimRules}},
+	{Name: "ForwardAtEachTick", What: "a server forwards an open request at each tick", Caught: []string{check.NodeRules}, Harder: sim.LossyNetwork},
 }
 
 // only makes one fault frequent, and disables the others.

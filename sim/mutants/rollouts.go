@@ -3,10 +3,10 @@ package mutants
 import (
 	"time"
 
-	"github.com/blixard/blixard/core/rollout"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/deployer"
+	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/fault"
 )
 

@@ -7,18 +7,18 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/secrecy"
 )
 
 // secretBugs are the bugs of secrets.
 var secretBugs = []Mutant{
-	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{secrecy.Exists}, Story: useSecret},
-	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{secrecy.Exists}, Story: useSecret},
-	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
-	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
-	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{secrecy.Delivered}, Story: useSecret},
-	{Name: "ResealUndoesReplace", What: "a new key brings back the value that a user has replaced", Caught: []string{secrecy.Kept}, Story: useSecret},
+	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{check.SecretExists}, Story: useSecret},
+	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{check.SecretExists}, Story: useSecret},
+	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
+	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
+	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{check.SecretDelivered}, Story: useSecret},
+	{Name: "ResealUndoesReplace", What: "a new key brings back the value that a user has replaced", Caught: []string{check.SecretKept}, Story: useSecret},
 }
 
 // A VM with a secret moves, and then gets a spec without it. A user tries to delete the secret at each step.

@@ -5,17 +5,17 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/services"
 )
 
 // serviceBugs are the bugs of services and their replicas.
 var serviceBugs = []Mutant{
-	{Name: "ServiceAddressChanges", What: "each replica gets another address for its service", Caught: []string{services.KeepsAddress}},
-	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{services.OnlyHealthy}},
-	{Name: "ConnectionsAreCut", What: "a replica stops while it has open connections", Caught: []string{services.Withdrawn}, Story: restartAndDrainReplica},
-	{Name: "DrainStopsLastReplica", What: "a drain does not wait for another replica", Caught: []string{services.KeepsLast}, Story: restartAndDrainReplica},
+	{Name: "ServiceAddressChanges", What: "each replica gets another address for its service", Caught: []string{check.ServiceKeepsAddress}},
+	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{check.OnlyHealthyReplicas}},
+	{Name: "ConnectionsAreCut", What: "a replica stops while it has open connections", Caught: []string{check.WithdrawnBeforeStop}, Story: restartAndDrainReplica},
+	{Name: "DrainStopsLastReplica", What: "a drain does not wait for another replica", Caught: []string{check.KeepsLastReplica}, Story: restartAndDrainReplica},
 }
 
 // The only replica can't move live. The VM restarts while the daemon of another host hangs, and then its host is drained.
@@ -31,7 +31,7 @@ func restartAndDrainReplica(s *sim.Story) {
 	}
 	s.Wait(time.Minute)
 	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
-	s.Until("a stand-in exists", time.Minute, func() bool { return services.HasStandIn(&s.Newest, s.Newest.VMs["web"]) })
+	s.Until("a stand-in exists", time.Minute, func() bool { return check.HasStandIn(&s.Newest, s.Newest.VMs["web"]) })
 	s.Heal()
 	s.CheckEnd()
 }

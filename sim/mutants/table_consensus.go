@@ -2,8 +2,8 @@ package mutants
 
 import (
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/refusals"
-	"github.com/blixard/blixard/sim/voters"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/check/refusals"
 )
 
 // consensusBugs are the bugs of Raft, its disk, requests and access.
@@ -32,7 +32,7 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "ConfChangeEarly", What: "changes of the configuration are used before they are committed, several at a time",
-		Caught: []string{states, leaders, histories, lost, panics, voters.GainsVote}, Story: twoServersLeave, Config: fiveServers,
+		Caught: []string{states, leaders, histories, lost, panics, check.GainsVote}, Story: twoServersLeave, Config: fiveServers,
 	},
 	{
 		Name: "HardStateFirst", What: "the hard state is durable before the entries that it speaks of",

@@ -3,7 +3,7 @@ package mutants
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/check/refusals"
 )
 
 // hostBugs are the bugs of leases, hosts, shims and placements.

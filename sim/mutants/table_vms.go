@@ -2,7 +2,7 @@ package mutants
 
 import (
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/refusals"
+	"github.com/blixard/blixard/sim/check/refusals"
 )
 
 // vmBugs are the bugs of migrations, volumes, builds, snapshots and images.

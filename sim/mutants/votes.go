@@ -5,20 +5,20 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/voters"
 	"github.com/blixard/blixard/sim/world"
 )
 
 var voteBugs = []Mutant{
 	{
 		Name: "VoterReplacedEarly", What: "an absent voter is replaced after half the time",
-		Caught: []string{voters.LosesVote}, Harder: sim.Voting,
+		Caught: []string{check.LosesVote}, Harder: sim.Voting,
 	},
 	{
 		Name: "StalePromotionApplied", What: "a promotion that follows a demotion in the log is applied",
-		Caught: []string{voters.GainsVote}, Story: demotionOvertakesPromotion,
+		Caught: []string{check.GainsVote}, Story: demotionOvertakesPromotion,
 	},
 	{
 		Name: "DemotionIgnoresQuorum", What: "the leader takes the vote of a server that the quorum needs",

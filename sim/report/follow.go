@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world"
 )
 

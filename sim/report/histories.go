@@ -11,9 +11,9 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/history"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -23,7 +23,7 @@ const maxShownOperations = 500
 // historyPage returns porcupine's HTML view of the client histories, or "" if there are no
 // operations. Each VM name has a partition, and a VM that the failure mentions comes first.
 func historyPage(w *sim.Simulation) string {
-	byName := history.ByName(w.Clients.History)
+	byName := check.HistoriesByName(w.Clients.History)
 	names := slices.Sorted(maps.Keys(byName))
 	if w.Failure != nil {
 		slices.SortStableFunc(names, func(a, b string) int { return mentionsVM(w.Failure, b) - mentionsVM(w.Failure, a) })
@@ -42,7 +42,7 @@ func historyPage(w *sim.Simulation) string {
 	if len(all) == 0 {
 		return ""
 	}
-	model := history.Model
+	model := check.HistoryModel
 	model.DescribeOperation = func(input, _ any) string {
 		_, what, _ := strings.Cut(input.(*client.Operation).String(), ": ")
 		return what

@@ -11,8 +11,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/network"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -33,7 +32,7 @@ type Timeline struct {
 	Lines      []traceLine     `json:"lines"`
 	Histories  string          `json:"-"` // porcupine's page
 	open       map[spanKey]int // spans that have not ended, by their index
-	inTransit  map[*network.Packet][]int
+	inTransit  map[*world.Packet][]int
 }
 
 // machine is a machine.
@@ -100,7 +99,7 @@ type spanKey struct {
 }
 
 func newTimeline() *Timeline {
-	return &Timeline{open: map[spanKey]int{}, inTransit: map[*network.Packet][]int{}}
+	return &Timeline{open: map[spanKey]int{}, inTransit: map[*world.Packet][]int{}}
 }
 
 // The limits of a page. Older items are dropped.
@@ -205,7 +204,7 @@ func (f *Timeline) recordVM(now int64, node int, uid string, d *world.Dir) {
 }
 
 // recordSend records a message. lost is the reason if it will not arrive.
-func (f *Timeline) recordSend(now int64, from, to *world.Machine, p *network.Packet, due int64, lost string) {
+func (f *Timeline) recordSend(now int64, from, to *world.Machine, p *world.Packet, due int64, lost string) {
 	kind, label := p.KindAndLabel()
 	if lost == "" {
 		f.inTransit[p] = append(f.inTransit[p], len(f.Messages))
@@ -214,7 +213,7 @@ func (f *Timeline) recordSend(now int64, from, to *world.Machine, p *network.Pac
 }
 
 // recordArrival records whether a message that is due now was delivered.
-func (f *Timeline) recordArrival(now int64, to *world.Machine, p *network.Packet, lost string) {
+func (f *Timeline) recordArrival(now int64, to *world.Machine, p *world.Packet, lost string) {
 	for i, n := range f.inTransit[p] {
 		if l := &f.Messages[n]; l.To == to.Index && l.Due == now {
 			l.Lost = lost

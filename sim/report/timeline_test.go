@@ -13,8 +13,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/network"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -30,7 +29,7 @@ func TestTimelineIsGolden(t *testing.T) {
 	f.setState(12, 1, "leader", "leads", "term 2")
 	f.setState(20, 1, "1-7", "boots", "1-7@1.7#1")
 	f.setState(30, 1, "1-7", "ready", "1-7@1.7#1")
-	p := &network.Packet{Encoded: []byte{255}}
+	p := &world.Packet{Encoded: []byte{255}}
 	f.recordSend(40, n1, n2, p, 45, "")
 	f.recordSend(40, n1, n2, p, 47, "")
 	f.recordSend(41, n2, n1, p, 41, "dropped")

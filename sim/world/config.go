@@ -5,7 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/blocks"
+	"github.com/blixard/blixard/sim/world/blocks"
 )
 
 // Config describes the machines of a world, and how often their operations fail.
@@ -34,7 +34,7 @@ type Config struct {
 	// Until and UntilEvent, if set, end the run at a time or event count.
 	Until      time.Duration
 	UntilEvent uint64
-	// Mutant is the name of the bug to plant: see package sim/mutant.
+	// Mutant is the name of the bug to plant: see package sim/mutants/mutant.
 	Mutant string
 	// Log, if set, receives every line of the trace.
 	Log io.Writer

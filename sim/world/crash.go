@@ -3,8 +3,8 @@ package world
 import (
 	"time"
 
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/crashpoint"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 )
 
 // crashesAt may kill the daemon at a crash point, and reports whether it did.

@@ -3,7 +3,7 @@ package world
 import (
 	"slices"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 )
@@ -35,7 +35,7 @@ func (d *Daemon) copyDirectory(dir *Dir, a *logv1.Assignment) (err string) {
 	if peer == nil || peer.Daemon == nil || peer.Daemon.Paused || !w.Net.IsConnected(peer.Index, m.Index) {
 		return "the VM's host does not respond"
 	}
-	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, permit.MigrationObject(a.Uid, a.Migration.Id)) {
+	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, access.MigrationObject(a.Uid, a.Migration.Id)) {
 		return "this host has no ticket"
 	}
 	from, ok := peer.Dirs.Get(dir.UID)

@@ -4,12 +4,11 @@ import (
 	"reflect"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/disk"
-	"github.com/blixard/blixard/sim/network"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
+	"github.com/blixard/blixard/sim/world/disk"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -46,14 +45,14 @@ type (
 	// PacketSent has a message and the time of its arrival. Lost is the reason if the message will not arrive.
 	PacketSent struct {
 		From, To *Machine
-		Packet   *network.Packet
+		Packet   *Packet
 		Due      int64
 		Lost     string
 	}
 	// PacketArrived has a message that is due. Lost is the reason if no daemon receives the message.
 	PacketArrived struct {
 		To     *Machine
-		Packet *network.Packet
+		Packet *Packet
 		Lost   string
 	}
 	// FailpointFired has the failure of a single operation.
@@ -126,7 +125,7 @@ type (
 	// UseDecided has the decision of a state about a request between nodes. Refusal is nil if the request is allowed.
 	UseDecided struct {
 		State   *cluster.State
-		Use     permit.Use
+		Use     access.Use
 		Refusal *logv1.Error
 	}
 	// TicketRejected has a new ticket that a host has rejected.

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/sim/blocks"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/crashpoint"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 )
 
 // A Failpoint is a fault of a single operation: a message is lost, a build fails, a guest hangs at

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/sim/disk"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/sim/world/disk"
 )
 
 // LoseDatabase kills the daemon, which can't start as the same node again. Guests keep running.

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -145,7 +144,7 @@ func (w *World) dispatchEvent(e queued) {
 		w.push(queued{at: w.Now + m.tickInterval(), kind: evTick, m: m, owner: e.owner})
 		m.Daemon.stepNode(core.Tick{})
 	case evReceive:
-		w.receivePacket(m, e.ref.(*network.Packet))
+		w.receivePacket(m, e.ref.(*Packet))
 	case evPeerLost:
 		w.LogEvent(m, core.PeerLost{Peer: e.n})
 		m.Daemon.stepNode(core.PeerLost{Peer: e.n})
@@ -209,7 +208,7 @@ func (w *World) dispatchEvent(e queued) {
 	case evReap:
 		e.ref.(*Guest).reapProcess()
 	case evArrive:
-		w.deliverPacket(m, int(e.n), e.ref.(*network.Packet))
+		w.deliverPacket(m, int(e.n), e.ref.(*Packet))
 	case evFaultEnd:
 		w.endFault(e.ref.(*activeFault))
 	case evDeliver:

@@ -10,11 +10,10 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/clock"
-	"github.com/blixard/blixard/sim/disk"
-	"github.com/blixard/blixard/sim/lan"
-	"github.com/blixard/blixard/sim/nixstore"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/clock"
+	"github.com/blixard/blixard/sim/world/disk"
+	"github.com/blixard/blixard/sim/world/lan"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -84,14 +83,14 @@ type location struct {
 // vmFiles are the files of VMs on a machine, which survive a power loss.
 type vmFiles struct {
 	Dirs      *sorted.Map[string, *Dir] // by uid
-	Nix       nixstore.Store
+	Nix       NixStore
 	Snapshots map[string]*Snapshot // snapshots, by uid
 	Volumes   map[string]*Volume   // by uid
 	Leftovers []LeftoverDisk       // its left-behind files
 }
 
 func newVMFiles() vmFiles {
-	return vmFiles{Dirs: &sorted.Map[string, *Dir]{}, Nix: nixstore.New(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
+	return vmFiles{Dirs: &sorted.Map[string, *Dir]{}, Nix: newNixStore(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {

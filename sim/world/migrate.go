@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/crashpoint"
-	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -195,7 +195,7 @@ func (g *Guest) transferPiece(s *Transfer) {
 		why = "nobody takes it there"
 	case breaks, !w.Net.IsConnected(m.Index, to.Machine.Index):
 		why = "the stream broke"
-	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, permit.MigrationObject(g.Instance.UID, s.id)):
+	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, access.MigrationObject(g.Instance.UID, s.id)):
 		why = "this host has no ticket"
 	case full:
 		why = "the disk does not fit there"

@@ -7,8 +7,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 func (w *World) sendMessage(from *Machine, msg *core.Message) {
@@ -30,7 +29,7 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 		w.Net.RecordProposals(msg.Raft)
 	}
 	w.mutateMessage(from, to, msg)
-	arrives := w.transmitPacket(from, to, network.NewPacket(from.Sender, msg))
+	arrives := w.transmitPacket(from, to, newPacket(from.Sender, msg))
 	if msg.State != nil {
 		n := msg.To << 1
 		if arrives {
@@ -45,9 +44,9 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 
 // transmitPacket applies the network's faults to a packet, and reports whether a delivery was
 // scheduled.
-func (w *World) transmitPacket(from, to *Machine, p *network.Packet) bool {
+func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
 	r, mix := w.networkRand, w.Rates
-	l := network.Link{From: from.Index, To: to.Index}
+	l := Link{From: from.Index, To: to.Index}
 	if w.Net.Cut[l] > 0 {
 		Emit(w, PacketSent{from, to, p, w.Now, "cut off"})
 		return false
@@ -88,14 +87,14 @@ func (w *World) transmitPacket(from, to *Machine, p *network.Packet) bool {
 
 // InjectMessage makes a message arrive at a machine now, whatever the faults of the network are.
 func (w *World) InjectMessage(to *Machine, sender core.Sender, msg *core.Message) {
-	w.push(queued{at: w.Now, kind: evArrive, m: to, n: uint64(to.Index), ref: network.NewPacket(sender, msg)})
+	w.push(queued{at: w.Now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, msg)})
 }
 
 // deliverPacket hands a packet to its recipient's daemon, if that is reachable.
-func (w *World) deliverPacket(to *Machine, from int, p *network.Packet) {
+func (w *World) deliverPacket(to *Machine, from int, p *Packet) {
 	w.trace.AddBytes(p.Encoded)
 	w.trace.AddUint(p.Sum)
-	if p.Msg != nil && network.SumOf(p.Msg) != p.Sum {
+	if p.Msg != nil && checksumOf(p.Msg) != p.Sum {
 		w.FailRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
 	if w.Net.IsCut(from, to.Index) || to.Daemon == nil || to.AsleepUntil > w.Now || p.Key != "" && p.Key != to.Sender.Key {
@@ -119,7 +118,7 @@ func (w *World) hangUp(m *Machine) {
 	}
 }
 
-func (w *World) receivePacket(m *Machine, p *network.Packet) {
+func (w *World) receivePacket(m *Machine, p *Packet) {
 	in := p.Input()
 	in.Sender = p.Sender
 	w.mutateArrival(in.Envelope)

@@ -9,8 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/nixstore"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -94,7 +93,7 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
 		path = a.Runner.StorePath
 	default:
-		path = nixstore.Path(a.Uid, a.Spec)
+		path = StorePath(a.Uid, a.Spec)
 		m.w.CountEvent("Evaluated")
 	}
 	m.Nix.Paths[path] = true
@@ -120,7 +119,7 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	m := d.Machine
 	if err != "" {
-		m.Nix.Paths[nixstore.Path(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
+		m.Nix.Paths[StorePath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
 		d.endBuild(a.Instance.UID, err)
 		return
 	}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/lan"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/sim/world/lan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // router is the process that carries the packets of a host's VMs. It survives the daemon, but not a reboot. The

@@ -1,6 +1,6 @@
 package world
 
-import "github.com/blixard/blixard/sim/clock"
+import "github.com/blixard/blixard/sim/seed/clock"
 
 // eventKind is the type of a queued event. The numbers enter the trace hash.
 type eventKind uint8

@@ -12,8 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // BenchmarkRaftAlone measures the upper bound for BenchmarkBareRaft. Three RawNodes run on the
@@ -137,7 +136,7 @@ func (l *lab) finishReady(n *labNode, rd *raft.Ready) {
 // sendMessages sends copies, because Raft changes its input.
 func (l *lab) sendMessages(messages *[]*raftpb.Message) {
 	for _, m := range *messages {
-		c := network.NewPacket(core.Sender{}, &core.Message{Envelope: &logv1.Envelope{}, Raft: m}).Input().Raft
+		c := newPacket(core.Sender{}, &core.Message{Envelope: &logv1.Envelope{}, Raft: m}).Input().Raft
 		l.queue.push(queued{at: l.now + chance.Uniform(l.rand, 500*time.Microsecond, time.Millisecond), kind: evReceive, n: m.GetTo(), ref: c})
 	}
 	*messages = nil

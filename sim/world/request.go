@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/trace"
 )
 
 // A Request is one attempt of a client at one server.

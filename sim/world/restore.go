@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
 )
 

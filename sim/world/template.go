@@ -6,10 +6,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/crashpoint"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/template"
 )
 
 // Template is the memory of a guest that has booted, and has not received a spec. A start without one boots the
@@ -40,11 +39,11 @@ const ReasonInterrupted = "Interrupted"
 func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
 	m, w, s := d.Machine, d.Machine.w, a.Assignment.GetSpec()
 	dir.TemplateStart = TemplateStart{Assignment: a.Assignment, starter: d.PID}
-	if !template.Suits(a) {
+	if !vmm.SuitsTemplate(a) {
 		return
 	}
 	machine := fmt.Sprint(s.Vcpus, s.MemoryMib, len(s.GetImage().Disks)+len(s.Volumes), len(a.Assignment.Interfaces))
-	name := template.Key{Kernel: s.GetImage().Kernel.GetDigest(), Initrd: s.GetImage().Initrd.GetDigest(), Machine: []string{machine}}.Name()
+	name := vmm.TemplateKey{Kernel: s.GetImage().Kernel.GetDigest(), Initrd: s.GetImage().Initrd.GetDigest(), Machine: []string{machine}}.Name()
 	if t := m.Templates[name]; t != nil {
 		dir.TemplateStart.loading, t.used = t, w.Now
 		if after, ok := w.DrawFailpoint("TemplateDeleted", m.Place(), w.Rates.TemplateFails, 0, 3*time.Second); ok {
@@ -65,11 +64,11 @@ func (d *Daemon) saveTemplate(t *Template) {
 	m.Templates[t.name], t.used = t, w.Now
 	w.TraceText(m, "the template "+t.name+" is saved")
 	w.CountEvent("TemplateSaved")
-	var all []template.Use
+	var all []vmm.TemplateUse
 	for _, t := range SortedValues(m.Templates) {
-		all = append(all, template.Use{Name: t.name, At: t.used})
+		all = append(all, vmm.TemplateUse{Name: t.name, At: t.used})
 	}
-	for _, name := range template.Unused(all, w.Now, cmp.Or(int64(w.Config.TemplateIdle), template.MaxIdle), w.MaxTemplates()) {
+	for _, name := range vmm.UnusedTemplates(all, w.Now, cmp.Or(int64(w.Config.TemplateIdle), vmm.MaxTemplateIdle), w.MaxTemplates()) {
 		delete(m.Templates, name)
 		w.CountEvent("TemplateUnused")
 	}
@@ -77,7 +76,7 @@ func (d *Daemon) saveTemplate(t *Template) {
 }
 
 // MaxTemplates is how many templates a host keeps.
-func (w *World) MaxTemplates() int { return cmp.Or(w.Config.TemplateLimit, template.MaxCount) }
+func (w *World) MaxTemplates() int { return cmp.Or(w.Config.TemplateLimit, vmm.MaxTemplates) }
 
 // startBootLoad makes a new guest load its template.
 func (g *Guest) startBootLoad() {

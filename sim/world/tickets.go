@@ -3,8 +3,8 @@ package world
 import (
 	"bytes"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -15,7 +15,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 	if peer == m {
 		return true
 	}
-	u := permit.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
+	u := access.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
 	if peer.Server {
 		state := peer.Daemon.Node.State()
 		if l := w.Leader(); state != nil && state.AllowedUse(u) != nil && l != nil && !w.anyPaused(l.Daemon) && w.canTransfer(peer.Daemon, l.Daemon) {
@@ -36,7 +36,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 		return false
 	}
 	w.CountEvent("TicketShown")
-	if refusal = permit.Check(ticket, u, host.LeaderTime); refusal != nil {
+	if refusal = access.CheckTicket(ticket, u, host.LeaderTime); refusal != nil {
 		Emit(w, TicketRejected{m, peer, leader, ticket, refusal})
 	}
 	return refusal == nil
@@ -62,7 +62,7 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 }
 
 // allowsUse publishes the decision of a state about a request, and reports whether the request is allowed.
-func (w *World) allowsUse(state *cluster.State, u permit.Use, refusal *logv1.Error) bool {
+func (w *World) allowsUse(state *cluster.State, u access.Use, refusal *logv1.Error) bool {
 	Emit(w, UseDecided{state, u, refusal})
 	return refusal == nil
 }

@@ -3,7 +3,7 @@ package world
 import (
 	"fmt"
 
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/seed/trace"
 )
 
 // Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // NextLevel is the level of the simulated next release.

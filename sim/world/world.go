@@ -13,11 +13,10 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/mutant"
-	"github.com/blixard/blixard/sim/network"
-	"github.com/blixard/blixard/sim/newest"
-	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/trace"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // Phase is a stage of a run.
@@ -56,7 +55,7 @@ type World struct {
 	RunningGuests map[string][]*Guest // the guests of all machines that may run code, by uid
 	byAddress     map[string]*Machine
 	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order
-	Net           *network.Network
+	Net           *Network
 	nonces        map[uint64]uint64    // of the last Sync of each host, for a planted bug
 	ServersMoved  bool                 // a server was moved or copied
 	Members       []Member             // all that there ever were
@@ -103,7 +102,7 @@ func New(cfg Config) *World {
 	}
 	w.trace.Output = cfg.Log
 	w.streams = streams{entropy: w.Stream("entropy"), failpointRand: w.Stream("luck"), networkRand: w.Stream("network")}
-	w.Net = network.New()
+	w.Net = newNetwork()
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
 		spare := i - cfg.Servers - cfg.Hosts
 		m := w.newMachine(i, i <= cfg.Servers || spare > 0 && (spare+cfg.Hosts)%2 == 0, true)

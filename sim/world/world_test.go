@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 )
 
 // newTestWorld returns a world of one server without faults.
 func newTestWorld(t testing.TB) *World {
-	settings, err := policy.Complete(nil)
+	settings, err := record.CompleteSettings(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,8 +10,8 @@ import (
 	"syscall"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/listeners"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // The cluster tracks the ports of VMs, but not those of other programs. So the host checks the ports

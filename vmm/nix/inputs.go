@@ -16,7 +16,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/blixard/blixard/vmm/egress"
+	"github.com/blixard/blixard/vmm/network/egress"
 )
 
 // Nix fetches whatever a flake, its lock file or one of its inputs names, and follows redirects. So

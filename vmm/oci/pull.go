@@ -16,7 +16,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
-	"github.com/blixard/blixard/vmm/egress"
+	"github.com/blixard/blixard/vmm/network/egress"
 )
 
 // Puller reads images from registries.

@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/backup"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/storage/backup"
 )
 
 // CaptureDisks sends the content that disks of a running VM have at one moment: see backup.Source.Send.

@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/fusedisk"
+	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 )
 
 // startSupervisor prepares the block servers of replicated volumes, before the VMs are adopted.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/guestconn"
+	"github.com/blixard/blixard/vmm/guest/guestconn"
 	"github.com/blixard/blixard/vmm/network/userspace"
 )
 

@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/templates"
-	"github.com/blixard/blixard/vmm/template"
 )
 
 // For the cluster, a start from a template is a normal start. The start has two parts:
@@ -35,7 +34,7 @@ func isEndedByHost(e *vmm.Exit) bool {
 // openTemplate returns the template for a start, or nil if the VM must boot.
 func openTemplate(ctx context.Context, v *vm, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
 	q, ok := d.(*qemu.Driver)
-	if !ok || !template.Suits(a) || v.mustBoot == a.Instance {
+	if !ok || !vmm.SuitsTemplate(a) || v.mustBoot == a.Instance {
 		return nil
 	}
 	var user *shim.User

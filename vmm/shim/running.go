@@ -1,6 +1,6 @@
 package shim
 
-import "github.com/blixard/blixard/sim/mutant"
+import "github.com/blixard/blixard/sim/mutants/mutant"
 
 // This file has the phase Running: extensions of the page, requests of daemons, and the end of the
 // program.

@@ -1,6 +1,6 @@
 package shim
 
-import "github.com/blixard/blixard/sim/mutant"
+import "github.com/blixard/blixard/sim/mutants/mutant"
 
 // This file has the phases before Running: lock, load, read, arm, check, fork. A failure in any of
 // them ends the shim.

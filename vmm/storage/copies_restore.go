@@ -10,9 +10,9 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/replica"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // A snapshot replaces the files of a VM's own volumes all together, and only while no mirror is in their sets:

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 type schemaCmd struct{}

@@ -23,11 +23,11 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/runner/isolate"
 )
 
 // Config is the local configuration of a daemon. Settings that all nodes must agree on are in the

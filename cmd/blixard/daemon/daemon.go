@@ -27,7 +27,7 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/isolate"
+	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 )
@@ -180,7 +180,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		vm = view.Shown(vm)
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
-		if records.NeedsHost(vm) {
+		if record.NeedsHost(vm) {
 			waiting[st.GetReason()]++
 		}
 		if st.GetFailures() > 0 {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -28,7 +28,7 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 	var survivors, others float64
 	view.VMs("", func(vm *logv1.VM) bool {
 		needsData := vmspec.KeepsData(vm.Spec) && vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || records.HasFinished(vm) {
+		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || record.HasFinished(vm) {
 			return true
 		}
 		risk := view.HostLossRisk(vm)

@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
@@ -264,7 +264,7 @@ func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
 // refuseFloating returns an error if HOST:PORT has a floating address that this machine holds, or that is in the
 // state. The state may be nil.
 func refuseFloating(advertise string, state *cluster.State) error {
-	host := floating.HostOf(advertise)
+	host := network.HostOf(advertise)
 	if links.IsFloating(net.ParseIP(host)) || state != nil && state.FloatingAddress(host).GetVerified() {
 		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.FloatingAdvertised, host)}
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/votes"
+	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -201,8 +201,8 @@ func TestAdviceEmptiesHostWithData(t *testing.T) {
 }
 
 func TestAdviceAboutServersWorks(t *testing.T) {
-	ms := newMachines(t, votes.MaxServers+1)
-	n1, n2, last := ms[0], ms[1], ms[votes.MaxServers]
+	ms := newMachines(t, member.MaxServers+1)
+	n1, n2, last := ms[0], ms[1], ms[member.MaxServers]
 	joinAll(n1)
 	n2.env = append(n2.env, "BLIXARD_ROLES=server")
 	n2.paste(n1.follow(n2.refused(n1.paste("blixard node invite --role host").out, "does not run VMs").next(0)).out)
@@ -214,7 +214,7 @@ func TestAdviceAboutServersWorks(t *testing.T) {
 		n1.paste(line)
 	}
 
-	for _, m := range ms[1:votes.MaxServers] {
+	for _, m := range ms[1:member.MaxServers] {
 		m.paste(n1.paste("blixard node invite --role standby").out)
 	}
 	line := n1.paste("blixard node invite --role server").out

@@ -25,7 +25,7 @@ type Cluster struct {
 	t       testing.TB
 	nodes   []*Node
 	dir     string
-	network *network // nil: all on loopback
+	network *testNetwork // nil: all on loopback
 	tls     *mtls.TLS
 	env     []string // added to the environment of commands
 	wrapper []string // a command that execs command lines
@@ -37,7 +37,7 @@ type Cluster struct {
 type options struct {
 	settings *logv1.Settings      // by default, a lease that outlasts the restart of a daemon on a busy machine
 	flags    func(i int) []string // flags for node i, counted from 1
-	network  *network
+	network  *testNetwork
 	change   func(i int, n *Node) // called before the node starts
 }
 

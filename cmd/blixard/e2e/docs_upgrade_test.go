@@ -11,21 +11,21 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/record"
 )
 
 const nextVersion = "next-level"
 
 // nextBuild returns a directory with the programs of this source, changed only to support the next level.
 var nextBuild = sync.OnceValue(func() string {
-	dir, source := filepath.Join(bin, "next"), orPanic(filepath.Abs("../../../core/policy/policy.go"))
+	dir, source := filepath.Join(bin, "next"), orPanic(filepath.Abs("../../../core/record/policy.go"))
 	orPanic(0, os.Mkdir(dir, 0o755))
 	declare := func(level int) string { return fmt.Sprintf("\nconst Level = %d\n", level) }
-	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(policy.Level))
+	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.Level))
 	if !found {
 		panic(source + " does not declare the level")
 	}
-	orPanic(0, os.WriteFile(dir+"/policy.go", []byte(before+declare(policy.Level+1)+after), 0o600))
+	orPanic(0, os.WriteFile(dir+"/policy.go", []byte(before+declare(record.Level+1)+after), 0o600))
 	overlay := map[string]any{"Replace": map[string]string{source: dir + "/policy.go"}}
 	orPanic(0, os.WriteFile(dir+"/overlay.json", orPanic(json.Marshal(overlay)), 0o600))
 	const program = "github.com/blixard/blixard/cmd/blixard"
@@ -129,6 +129,6 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 		n1.AwaitOutput("start 2", "vm", "logs", "on-"+host)
 	}
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
-	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, policy.Level), "cluster", "settings")
+	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")
 	n1.expectOutput(`^on-n1\non-n2\n$`, "vm", "list", "-o", "name")
 })

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -58,7 +58,7 @@ health:
 	}
 
 	l.Close()
-	c.Await("web", 60*time.Second, "is in a crash loop", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetFailures() >= describe.CrashLoops })
+	c.Await("web", 60*time.Second, "is in a crash loop", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetFailures() >= record.CrashLoops })
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "CrashLoop") || !strings.Contains(out, "vm logs web") {
 		t.Errorf("vm get:\n%s", out)
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// network is a bridge with one network namespace for each node. The test itself is also on the
+// testNetwork is a bridge with one network namespace for each node. The test itself is also on the
 // bridge, and is never cut off:
 //
 //	test 10.x.y.254 ── bridge ─┬─ n1 10.x.y.1
@@ -18,7 +18,7 @@ import (
 //
 // A cut is one-way. The sender's packets go to an unused hardware address, so they are lost without
 // an error.
-type network struct {
+type testNetwork struct {
 	t      testing.TB
 	name   string // the bridge, and the prefix of all other names
 	subnet string // 10.x.y
@@ -35,7 +35,7 @@ func withNamespaces(t *testing.T) func(*options) {
 		}
 	}
 	id := rand.IntN(250 * 250)
-	n := &network{t: t, name: fmt.Sprintf("bx%04x", id), subnet: fmt.Sprintf("10.%d.%d", 1+id/250, id%250)}
+	n := &testNetwork{t: t, name: fmt.Sprintf("bx%04x", id), subnet: fmt.Sprintf("10.%d.%d", 1+id/250, id%250)}
 	if out, err := exec.Command("ip", "link", "add", n.name, "type", "bridge").CombinedOutput(); err != nil {
 		t.Skipf("no bridge can be made here: %v: %s", err, out)
 	}
@@ -45,18 +45,18 @@ func withNamespaces(t *testing.T) func(*options) {
 	return func(o *options) { o.network = n }
 }
 
-func (n *network) runIP(args string) {
+func (n *testNetwork) runIP(args string) {
 	n.t.Helper()
 	if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 		n.t.Fatalf("ip %s: %v: %s", args, err, out)
 	}
 }
 
-func (n *network) namespaceOf(i int) string { return fmt.Sprintf("%s-%d", n.name, i) }
-func (n *network) addressOf(i int) string   { return fmt.Sprintf("%s.%d", n.subnet, i) }
+func (n *testNetwork) namespaceOf(i int) string { return fmt.Sprintf("%s-%d", n.name, i) }
+func (n *testNetwork) addressOf(i int) string   { return fmt.Sprintf("%s.%d", n.subnet, i) }
 
 // addNamespace creates the namespace of the i-th node, and returns a command that execs a program in it.
-func (n *network) addNamespace(i int) (wrapper []string) {
+func (n *testNetwork) addNamespace(i int) (wrapper []string) {
 	n.t.Helper()
 	ns, port := n.namespaceOf(i), fmt.Sprintf("%sp%d", n.name, i)
 	n.runIP("netns add " + ns)
@@ -70,20 +70,20 @@ func (n *network) addNamespace(i int) (wrapper []string) {
 }
 
 // Cut drops all packets from one node to another.
-func (n *network) Cut(from, to int) {
+func (n *testNetwork) Cut(from, to int) {
 	n.t.Helper()
 	n.runIP(fmt.Sprintf("-n %s neigh replace %s lladdr 02:00:00:00:00:%02x dev eth0 nud permanent", n.namespaceOf(from), n.addressOf(to), to))
 }
 
 // Heal undoes Cut.
-func (n *network) Heal(from, to int) {
+func (n *testNetwork) Heal(from, to int) {
 	n.t.Helper()
 	n.runIP(fmt.Sprintf("-n %s neigh del %s dev eth0", n.namespaceOf(from), n.addressOf(to)))
 }
 
 // canConnect reports whether one node can open a TCP connection to another, which needs both
 // directions.
-func (n *network) canConnect(from, to int) bool {
+func (n *testNetwork) canConnect(from, to int) bool {
 	return exec.Command("nsenter", "--net=/var/run/netns/"+n.namespaceOf(from), "timeout", "1",
 		"bash", "-c", "echo > /dev/tcp/"+n.addressOf(to)+"/7946").Run() == nil
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -53,7 +53,7 @@ func (o *overlay) servesDuring(what string, ask func() error, change func()) {
 	}
 }
 
-func isInService(vm *logv1.VM, _ string) bool { return service.InService(vm) }
+func isInService(vm *logv1.VM, _ string) bool { return network.InService(vm) }
 
 // A guest can't move live between these hosts, so the drain needs a stand-in.
 func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {

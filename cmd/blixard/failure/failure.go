@@ -10,8 +10,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/mtls"
-	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // Exit codes. Scripts depend on these values.

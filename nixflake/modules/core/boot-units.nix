@@ -1,4 +1,4 @@
-# The script and the units with which a guest reports its boot: see vmm/guestconn/boot.go.
+# The script and the units with which a guest reports its boot: see vmm/guest/guestconn/boot.go.
 # This file needs no nixpkgs, so that a test can run them under another systemd.
 {
   # The argument is the state to report. "booted" is checked first.

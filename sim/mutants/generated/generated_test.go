@@ -79,7 +79,7 @@ func TestPlantedFilesCompile(t *testing.T) {
 	p, s := parseSample(t)
 	tr := &tree{sources: map[string]*source{s.path: s}, changes: findChanges(p, []*source{s})}
 	text := string(tr.plantChanges(tr.changes)[s.path])
-	text = strings.Replace(text, `import mutant__ "`+module+`sim/mutant"`, "var mutant__ struct{ Number int; Reach func(int) }", 1)
+	text = strings.Replace(text, `import mutant__ "`+module+`sim/mutants/mutant"`, "var mutant__ struct{ Number int; Reach func(int) }", 1)
 	fset := token.NewFileSet()
 	file, err := parser.ParseFile(fset, "p.go", text, 0)
 	if err != nil {

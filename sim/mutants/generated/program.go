@@ -19,7 +19,7 @@ const module = "github.com/blixard/blixard/"
 
 // pure are the packages that get bugs.
 var pure = []string{
-	"core", "core/cluster", "core/candidate", "core/layers", "core/owndisk", "core/records", "core/schedule", "core/vmspec", "vmm", "vmm/shim",
+	"core", "core/cluster", "core/placement", "core/record", "core/record", "core/record", "core/schedule", "core/vmspec", "vmm", "vmm/shim",
 }
 
 // tree is the source of the pure packages.
@@ -94,7 +94,7 @@ func (t *tree) plantChanges(list []*change) map[string][]byte {
 		}
 		slices.SortFunc(functions, func(a, b *ast.FuncDecl) int { return cmp.Compare(a.Pos(), b.Pos()) })
 		at := s.offsetOf(s.ast.Name.End())
-		edits = append(edits, edit{at, at, `; import mutant__ "` + module + `sim/mutant"`})
+		edits = append(edits, edit{at, at, `; import mutant__ "` + module + `sim/mutants/mutant"`})
 		for _, fn := range functions {
 			names, call := nameParameters(s, fn)
 			edits = append(edits, names...)

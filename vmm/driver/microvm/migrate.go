@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/tsc"
-	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 )

@@ -11,7 +11,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/runner/migrate"
 )
 
 func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {

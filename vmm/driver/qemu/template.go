@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
@@ -22,7 +23,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/templates"
-	"github.com/blixard/blixard/vmm/template"
 )
 
 // maxSealedMiB limits the memory of a VM with a sealed template. The kernel fills each hole of the sealed copy that a
@@ -44,7 +44,7 @@ func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, 
 	if err != nil || statErr != nil || unix.Uname(&host) != nil || m.SealsTemplates() && b.MemoryMiB > maxSealedMiB {
 		return templates.Recipe{}, false
 	}
-	key := template.Key{
+	key := vmm.TemplateKey{
 		Kernel: b.Image.GetKernel().GetDigest(), Initrd: b.Image.GetInitrd().GetDigest(), Machine: argv,
 		Hypervisor: fmt.Sprintln(m.Version, program.Size(), program.ModTime().UnixNano()),
 		Host:       driver.CPUModel() + unix.ByteSliceToString(host.Release[:]),

@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // The guests have loopback addresses, so that a test can send from them.

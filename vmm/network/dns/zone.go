@@ -10,7 +10,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest/boot"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // ttl is in seconds, and is short because aliases move between VMs. An answer without records has no SOA record, so

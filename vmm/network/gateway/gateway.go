@@ -19,7 +19,7 @@ import (
 
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // MAC is the hardware address of every host, as its guests see it.

@@ -19,8 +19,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest/boot"
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/dns"
+	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
 )

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/listeners"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // maxConflicts is the limit of HostNetwork.port_conflicts.

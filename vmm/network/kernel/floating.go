@@ -14,9 +14,8 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/holder"
 	"github.com/blixard/blixard/vmm/network/links"
-	"github.com/blixard/blixard/vmm/network/neighbor"
+	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
@@ -29,18 +28,18 @@ type keeper struct {
 	start sync.Once
 
 	mu       sync.Mutex
-	holder   *holder.Holder
-	conns    map[netip.Addr]*neighbor.Conn
+	holder   *netplan.Holder
+	conns    map[netip.Addr]*neighborConn
 	failures map[netip.Addr]error // of the last action
 }
 
 func newKeeper(ctx context.Context, env router.Env) *keeper {
-	return &keeper{ctx: ctx, log: env.Log, holder: holder.New(env.Node), conns: map[netip.Addr]*neighbor.Conn{}, failures: map[netip.Addr]error{}}
+	return &keeper{ctx: ctx, log: env.Log, holder: netplan.NewHolder(env.Node), conns: map[netip.Addr]*neighborConn{}, failures: map[netip.Addr]error{}}
 }
 
 // update passes a change of the table or the lease. The first call starts the timer.
 func (k *keeper) update(s router.State) {
-	k.step(func(now int64) []holder.Action {
+	k.step(func(now int64) []netplan.HolderAction {
 		return k.holder.Update(now, s.Table.FloatingAddresses(), s.LeaseDeadline)
 	})
 	k.start.Do(func() { go k.run() })
@@ -48,7 +47,7 @@ func (k *keeper) update(s router.State) {
 
 func (k *keeper) run() {
 	for tick := time.Tick(time.Second); k.ctx.Err() == nil; <-tick {
-		k.step(func(now int64) []holder.Action {
+		k.step(func(now int64) []netplan.HolderAction {
 			held, err := links.FloatingAddresses()
 			if err != nil { // another change has interrupted the list
 				return nil
@@ -59,7 +58,7 @@ func (k *keeper) run() {
 }
 
 // step carries out one decision, and closes the sockets that are no longer needed.
-func (k *keeper) step(decide func(now int64) []holder.Action) {
+func (k *keeper) step(decide func(now int64) []netplan.HolderAction) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.ctx.Err() != nil {
@@ -79,8 +78,8 @@ func (k *keeper) step(decide func(now int64) []holder.Action) {
 	}
 }
 
-func (k *keeper) do(a holder.Action) error {
-	if a.Verb == holder.Release {
+func (k *keeper) do(a netplan.HolderAction) error {
+	if a.Verb == netplan.Release {
 		k.log.Info("releasing a floating address", "address", a.Address)
 		return links.ReleaseFloating(a.Address)
 	}
@@ -88,16 +87,16 @@ func (k *keeper) do(a holder.Action) error {
 	switch {
 	case err != nil:
 		return err
-	case a.Verb == holder.Renew:
+	case a.Verb == netplan.Renew:
 		return links.RenewFloating(conn.Link.Index, a.Address)
-	case a.Verb == holder.Announce:
+	case a.Verb == netplan.Announce:
 		return errors.Join(k.failures[a.Address], conn.Announce())
 	}
 	return conn.Probe()
 }
 
 // connect returns the socket for an address, on the link that has its subnet now.
-func (k *keeper) connect(a netip.Addr) (*neighbor.Conn, error) {
+func (k *keeper) connect(a netip.Addr) (*neighborConn, error) {
 	link, err := links.LinkFor(a)
 	if err != nil {
 		return nil, err
@@ -106,7 +105,7 @@ func (k *keeper) connect(a netip.Addr) (*neighbor.Conn, error) {
 		return conn, nil
 	}
 	k.disconnect(a)
-	conn, err := neighbor.Open(*link, a)
+	conn, err := openNeighborConn(*link, a)
 	if err == nil {
 		k.conns[a] = conn
 		go k.readAnswers(a, conn)
@@ -124,11 +123,11 @@ func (k *keeper) disconnect(a netip.Addr) {
 // answerInterval limits the work that a flood of answers causes.
 const answerInterval = 10 * time.Millisecond
 
-func (k *keeper) readAnswers(a netip.Addr, conn *neighbor.Conn) {
+func (k *keeper) readAnswers(a netip.Addr, conn *neighborConn) {
 	defer context.AfterFunc(k.ctx, func() { conn.Close() })()
 	for mac, err := conn.ReadAnswer(); err == nil; mac, err = conn.ReadAnswer() {
 		if !isOwnMAC(mac) {
-			k.step(func(now int64) []holder.Action { return k.holder.Answer(now, a, mac.String()) })
+			k.step(func(now int64) []netplan.HolderAction { return k.holder.Answer(now, a, mac.String()) })
 		}
 		time.Sleep(answerInterval)
 	}

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/holder"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -146,7 +146,7 @@ func TestFloatingAddressOutlivesDaemonButNotHungHost(t *testing.T) {
 	h.extendLease(0)
 	w.push()
 	h.client.Close()
-	for range holder.LifetimeSeconds + 2 {
+	for range netplan.FloatingLifetimeSeconds + 2 {
 		if time.Sleep(time.Second); h.held() != 2 {
 			t.Fatal("the address has ended without a daemon and a lease")
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // connectionLimit returns the share of conntrack's table for one address of a VM: a sixteenth, up to 16,384.

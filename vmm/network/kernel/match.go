@@ -10,8 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // This file has the words in which rules.go writes its rules. Their names follow nft(8).

@@ -12,8 +12,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/tunnel"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/holder"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // A floating address has no subnet and no route, is deprecated, and expires soon. So the kernel never chooses it as
@@ -17,7 +17,7 @@ import (
 
 func isFloating(a netlink.Addr) bool {
 	bits, size := a.Mask.Size()
-	return bits == size && a.Flags&unix.IFA_F_DEPRECATED != 0 && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 && uint32(a.ValidLft) <= holder.LifetimeSeconds
+	return bits == size && a.Flags&unix.IFA_F_DEPRECATED != 0 && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 && uint32(a.ValidLft) <= netplan.FloatingLifetimeSeconds
 }
 
 func addressOf(a netlink.Addr) netip.Addr {
@@ -92,6 +92,6 @@ func ReleaseFloating(address netip.Addr) error {
 func floatingAddr(index int, address netip.Addr) *netlink.Addr {
 	return &netlink.Addr{
 		IPNet:     &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen(), address.BitLen())},
-		LinkIndex: index, Flags: unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD, ValidLft: holder.LifetimeSeconds, PreferedLft: 0,
+		LinkIndex: index, Flags: unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD, ValidLft: netplan.FloatingLifetimeSeconds, PreferedLft: 0,
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"log/slog"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // Backend carries the packets of a host. The router calls one method at a time.

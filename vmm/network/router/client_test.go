@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 func TestPeersWithoutRootNeedARouterOnlyForVMs(t *testing.T) {

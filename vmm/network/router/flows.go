@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // A guest's own host translates its connections to services, so a live move takes the translations along. The source

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // Name is the first argument of a router's process.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // The limits of a Prober, in rounds.

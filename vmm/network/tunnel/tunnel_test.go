@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // model is a device with the semantics of WireGuard: an allowed address belongs to the last peer that got it.

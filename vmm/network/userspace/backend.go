@@ -13,9 +13,9 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
 	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/gateway"
+	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
 )

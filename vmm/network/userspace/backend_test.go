@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 var protocols = []netplan.Protocol{netplan.TCP, netplan.UDP}

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // Without root, the host's kernel has no route to a guest. The daemon's health probes go through a socket in the router's

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // routeToService reports whether a guest's packet is for a service of its network, and if so handles it.

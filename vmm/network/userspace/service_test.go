@@ -13,7 +13,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // addReplica returns a healthy replica in the network shop. At port 8, the replica sends its name of one letter, and then echoes.

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // A block server listens on a control socket, which only the daemon's user can open. Each packet is a JSON object.

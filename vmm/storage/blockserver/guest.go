@@ -6,7 +6,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/blixard/blixard/vmm/storage/nbd"
+	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
 
 // maxWaiting bounds the reads and flushes in progress. QEMU has at most 16 requests at a time.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/storage/nbd"
+	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 

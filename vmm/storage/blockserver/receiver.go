@@ -11,7 +11,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // receiver is the role that applies streams to a mirror.

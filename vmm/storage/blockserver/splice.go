@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/storage/nbd"
+	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
 
 // minSplice is the size of a read, in bytes, from which a splice is faster than a copy.

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/storage/nbd"
+	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 )
 
 // A disk that hangs or is full ends no session. The block server only reports the stall, because the cluster knows

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/replica"
-	"github.com/blixard/blixard/vmm/storage/nbd"
+	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // A stream is a TCP connection to the port of the mirror's node. Numbers are big-endian.

@@ -24,9 +24,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/template"
 )
 
 // Recipe describes a template.
@@ -65,7 +65,7 @@ var fileName = regexp.MustCompile(`^[0-9a-f]{32}\.template$`)
 // NewStore returns the store in dir. Only Run creates templates.
 func NewStore(dir string, log *slog.Logger) *Store {
 	return &Store{
-		dir: dir, log: log, wanted: make(chan Recipe, template.MaxCount),
+		dir: dir, log: log, wanted: make(chan Recipe, vmm.MaxTemplates),
 		loaded: map[string]*Template{}, blocked: map[string]time.Time{}, failures: map[string]int{},
 	}
 }
@@ -202,15 +202,15 @@ func (s *Store) deleteUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entries, _ := os.ReadDir(s.dir) // create reports a problem
-	var all []template.Use
+	var all []vmm.TemplateUse
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil && fileName.MatchString(e.Name()) {
-			all = append(all, template.Use{Name: e.Name()[:32], At: info.ModTime().UnixNano()})
+			all = append(all, vmm.TemplateUse{Name: e.Name()[:32], At: info.ModTime().UnixNano()})
 		} else if err == nil && strings.HasPrefix(e.Name(), durable.TempPrefix) && time.Since(info.ModTime()) > queueTimeout {
 			_ = os.Remove(filepath.Join(s.dir, e.Name())) // left by a crash
 		}
 	}
-	for _, name := range template.Unused(all, time.Now().UnixNano(), template.MaxIdle, template.MaxCount) {
+	for _, name := range vmm.UnusedTemplates(all, time.Now().UnixNano(), vmm.MaxTemplateIdle, vmm.MaxTemplates) {
 		s.remove(name)
 	}
 }

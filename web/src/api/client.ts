@@ -28,7 +28,7 @@ const authenticate: Interceptor = (next) => async (request) => {
 
 const transport = createConnectTransport({ baseUrl: "/", useBinaryFormat: true, interceptors: [authenticate] });
 
-/** The API, through 'blixard web', which adds request ids and retries. rpc/web/routes.go must list each call. */
+/** The API, through 'blixard web', which adds request ids and retries. rpc/client/web/routes.go must list each call. */
 export const api = {
   access: createClient(AccessService, transport),
   address: createClient(AddressService, transport),

@@ -73,7 +73,7 @@ export function sourceOf({ spec }: VM) {
   }
 }
 
-/** Returns the role that may change or enter a VM. One that reaches its host requires an admin, as in core/permit. */
+/** Returns the role that may change or enter a VM. One that reaches its host requires an admin, as in core/access. */
 export function editorOf(vm: VM) {
   const { source, shares, devices } = vm.spec ?? {};
   return source?.case === "process" || isNixOS(vm) || shares?.length || devices?.length ? Role.ADMIN : Role.EDITOR;

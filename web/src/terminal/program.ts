@@ -1,4 +1,4 @@
-// A program in a VM, through the WebSocket of rpc/web/exec.go.
+// A program in a VM, through the WebSocket of rpc/client/web/exec.go.
 import { ExecVMRequestSchema, ExecVMResponseSchema, type ExecVMStart } from "@api/guest";
 import { create, fromBinary, toBinary, type MessageInitShape } from "@bufbuild/protobuf";
 import { login } from "../api/login";

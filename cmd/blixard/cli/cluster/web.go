@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/web"
+	"github.com/blixard/blixard/rpc/client/web"
 )
 
 // WebCmd is 'blixard web'.

@@ -1,5 +1,5 @@
 // Package deploy has 'blixard deploy' and 'blixard modules'.
 //
 // A deploy reads a compose file, spec files or a flake, prints the plan, asks, and shows the progress.
-// Package core/rollout makes its decisions, and rpc/deploy sends its requests.
+// Package rpc/deploy/rollout makes its decisions, and rpc/deploy sends its requests.
 package deploy

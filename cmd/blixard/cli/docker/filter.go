@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // Matchers has the filters of a command by their keys. Each reports whether an item matches a value.

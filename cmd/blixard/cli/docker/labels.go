@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/rpc/compose"
+	"github.com/blixard/blixard/rpc/deploy/compose"
 )
 
 // ParseLabels parses values of --label. Docker allows any value, so those that labels can't have become annotations.

@@ -13,8 +13,8 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // VM is a VM as its user described it.

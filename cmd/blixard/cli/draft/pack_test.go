@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/nixflake"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 func flakeRef(text, dir string) ref {

@@ -18,8 +18,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // VolumeCmd is 'blixard volume'.

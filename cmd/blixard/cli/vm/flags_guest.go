@@ -11,7 +11,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // GuestFlags are Docker's flags that change what a program finds in its guest, and how its health is checked.

@@ -25,7 +25,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // RunCmd is 'blixard run'.

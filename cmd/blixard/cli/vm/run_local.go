@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/rpc/compose"
+	"github.com/blixard/blixard/rpc/deploy/compose"
 )
 
 // localMount is a file or a directory of this machine that a VM mounts.

@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
-	"github.com/blixard/blixard/vmm/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
 )
 
 func (d doctor) checkKVM() *check {

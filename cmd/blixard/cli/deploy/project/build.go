@@ -27,7 +27,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // The tag of a built image is a hash of its inputs. So a plan needs no build, and unchanged inputs keep their image,

@@ -17,8 +17,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/rpc/compose"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/compose"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // Find returns the compose file of a directory with its override, as Docker chooses them, and the spec files.

@@ -17,8 +17,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/compose"
-	"github.com/blixard/blixard/rpc/specfile"
+	"github.com/blixard/blixard/rpc/deploy/compose"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // Resolve completes the specs of a fleet with local mounts, digests, free ports and the names of built images.

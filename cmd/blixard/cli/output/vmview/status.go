@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/record"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -61,7 +61,7 @@ func healthText(v *blixardv1.VM) string {
 
 // isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.
 func isCrashLooping(v *blixardv1.VM) bool {
-	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= describe.CrashLoops && v.GetStatus().GetReason() != "DiskMissing"
+	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= record.CrashLoops && v.GetStatus().GetReason() != "DiskMissing"
 }
 
 func hypervisorText(v *blixardv1.VM) string {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/cluster"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -77,14 +77,14 @@ func (b *Writer) WriteTrailer() error {
 
 // Reader reads the backup file of a VM.
 type Reader struct {
-	r      *backup.Summed
+	r      *cluster.SummedReader
 	head   *blixardv1.VMBackup
 	inDisk bool // the current snapshot file is the requested disk
 }
 
 // NewReader reads the header of a backup.
 func NewReader(r io.Reader) (*Reader, error) {
-	b := &Reader{r: backup.NewSummed(r), head: &blixardv1.VMBackup{}}
+	b := &Reader{r: cluster.NewSummedReader(r), head: &blixardv1.VMBackup{}}
 	if !b.r.Begins(vmBackupMagic) {
 		return nil, fmt.Errorf("%w: the header is missing or of another version", ErrIncomplete)
 	}

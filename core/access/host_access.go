@@ -1,0 +1,201 @@
+package access
+
+import (
+	"cmp"
+	"iter"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Only admins may change a VM that reaches its host. This file has the changes that arrive at such a VM
+// without a new spec: through its labels, through something that it uses, or through an admin's later command.
+
+// Surroundings are the records that a VM uses.
+type Surroundings interface {
+	Usage() *index.Usage
+	Volume(name string) *logv1.ClusterVolume
+	VolumeUses(uid string) iter.Seq2[*logv1.VM, bool]
+	Image(name string) *logv1.ArtifactRecord
+	HostKey(vm string) *logv1.HostKey
+}
+
+// deployAnnotations make 'blixard deploy', which only admins run, take over or delete a VM.
+var deployAnnotations = []string{vmspec.FleetAnnotation, vmspec.RecordAnnotation}
+
+// IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
+func IsGuarded(s Records, vm *logv1.VM) bool {
+	running := vm.GetStatus().GetSpecGeneration()
+	if vmspec.ReachesHost(vm.GetSpec()) || running == 0 || running == vm.SpecGeneration {
+		return vmspec.ReachesHost(vm.GetSpec())
+	}
+	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration >= running && vmspec.ReachesHost(g.Spec) })
+}
+
+// affectsGuarded reports whether a command changes a guarded VM, something that it uses, or what an admin will make of it.
+func affectsGuarded(s Records, cmd *logv1.Command) bool {
+	if slices.ContainsFunc(deployAnnotations, func(key string) bool { _, ok := cmd.GetTags().GetAnnotations()[key]; return ok }) {
+		return true
+	}
+	switch op := cmd.Op.(type) {
+	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
+		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
+	case *logv1.Command_CloneSnapshot:
+		return s.HostKey(op.CloneSnapshot.GetVm()) != nil
+	case *logv1.Command_UpdateVm:
+		return updateOversteps(s, op.UpdateVm)
+	case *logv1.Command_RollbackVm:
+		vm := s.VM(op.RollbackVm.GetName())
+		return slices.ContainsFunc(s.History(vm.GetName()), func(g *logv1.Generation) bool { return oversteps(s, g.Spec, vm.GetSpec()) })
+	case *logv1.Command_RestoreSnapshot:
+		p := s.Snapshot(op.RestoreSnapshot.GetName())
+		return isGuarded(s, logv1.Kind_KIND_SNAPSHOT, p.GetName()) || oversteps(s, p.GetSpec(), s.VM(p.GetVm()).GetSpec())
+	case *logv1.Command_DeleteVm:
+		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
+	case *logv1.Command_Power:
+		vm := s.VM(op.Power.GetName())
+		deletes := !op.Power.GetRun() && vm.GetSpec().GetDeleteAfterEnd()
+		return (deletes || len(op.Power.GetNewDisks()) > 0) && IsGuarded(s, vm)
+	case *logv1.Command_TagOnly:
+		return isGuarded(s, op.TagOnly.GetKind(), op.TagOnly.GetName())
+	case *logv1.Command_CreateSnapshot:
+		return isGuarded(s, logv1.Kind_KIND_VM, op.CreateSnapshot.GetVm())
+	case *logv1.Command_DeleteSnapshot:
+		return isGuarded(s, logv1.Kind_KIND_SNAPSHOT, op.DeleteSnapshot.GetName())
+	case *logv1.Command_GrowVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName())
+	case *logv1.Command_DeleteVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName())
+	case *logv1.Command_SetCopies:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetCopies.GetName())
+	case *logv1.Command_RecoverVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName())
+	case *logv1.Command_RepairVolume:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RepairVolume.GetName())
+	case *logv1.Command_DeleteImage:
+		return isGuarded(s, logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName())
+	case *logv1.Command_Tag:
+		image, name := s.Image("sha256:"+op.Tag.GetDigest()), op.Tag.GetName()
+		return image.GetName() != "" && image.Name != name && isGuardedImage(s, image, "") || takesName(s, op.Tag.GetDigest(), name)
+	case *logv1.Command_AddContainer:
+		digest, c := op.AddContainer.GetDigest(), op.AddContainer.GetContainer()
+		image := s.Image("sha256:" + digest)
+		return changesProgram(image.GetContainer(), c) && isGuardedImage(s, image, "") ||
+			slices.ContainsFunc(c.GetReferences(), func(name string) bool { return takesName(s, digest, name) })
+	case *logv1.Command_PutSecret:
+		return isGuardedSecret(s, op.PutSecret.GetName())
+	}
+	return false
+}
+
+// isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
+func isGuardedSecret(s Records, name string) bool {
+	uses := func(spec *logv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.GetSecrets(), func(m *logv1.SecretMount) bool { return m.Secret == name })
+	}
+	return anyGuarded(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
+		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
+	})
+}
+
+// updateOversteps reports whether an update changes a guarded VM, or results in a spec that oversteps.
+func updateOversteps(s Records, op *logv1.UpdateVMOp) bool {
+	vm, spec := s.VM(op.GetName()), op.GetSpec()
+	if vm == nil {
+		return oversteps(s, spec, nil)
+	}
+	old := record.WrittenSpec(vm)
+	if op.Merge {
+		spec, _, _ = vmspec.Merge(old, spec, op.Fields) // Apply reports the error
+	}
+	return IsGuarded(s, vm) || oversteps(s, spec, old)
+}
+
+// isGuarded reports whether a resource is a guarded VM, or belongs to one.
+func isGuarded(s Records, kind logv1.Kind, name string) bool {
+	switch kind {
+	case logv1.Kind_KIND_VM:
+		return IsGuarded(s, s.VM(name))
+	case logv1.Kind_KIND_SNAPSHOT:
+		p := s.Snapshot(name)
+		vm := s.VM(p.GetVm())
+		return vmspec.ReachesHost(p.GetSpec()) || vm.GetUid() == p.GetVmUid() && IsGuarded(s, vm)
+	case logv1.Kind_KIND_VOLUME:
+		for vm := range s.VolumeUses(s.Volume(name).GetUid()) {
+			if IsGuarded(s, vm) {
+				return true
+			}
+		}
+	case logv1.Kind_KIND_IMAGE:
+		return isGuardedImage(s, cmp.Or(s.Image("sha256:"+name), s.Image(name)), "")
+	}
+	return false
+}
+
+func anyGuarded(s Records, names iter.Seq[string], matches func(*logv1.VM) bool) bool {
+	for name := range names {
+		if vm := s.VM(name); IsGuarded(s, vm) && matches(vm) {
+			return true
+		}
+	}
+	return false
+}
+
+// isGuardedImage reports whether a guarded VM uses an image, or was created from a name. The admin's next VM would use that name again.
+func isGuardedImage(s Records, image *logv1.ArtifactRecord, name string) bool {
+	reference, _ := vmspec.ImageReference("", name)
+	for _, r := range append([]string{reference}, image.GetContainer().GetReferences()...) {
+		if anyGuarded(s, s.Usage().OfReference(r), func(*logv1.VM) bool { return true }) {
+			return true
+		}
+	}
+	return image != nil && anyGuarded(s, s.Usage().OfArtifact(image.Digest), func(vm *logv1.VM) bool {
+		return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), func(a *logv1.Artifact) bool { return a.GetDigest() == image.Digest })
+	})
+}
+
+// takesName reports whether an image gets a name that a guarded VM depends on.
+func takesName(s Records, digest, name string) bool {
+	holder := s.Image(name)
+	return name != "" && holder.GetDigest() != digest && isGuardedImage(s, holder, name)
+}
+
+// changesProgram reports whether an image gets another configuration, which the next update of its VMs applies.
+func changesProgram(old, next *logv1.ContainerConfig) bool {
+	if old == nil || next == nil {
+		return false
+	}
+	old, next = logv1.Clone(old), logv1.Clone(next)
+	old.References, next.References, old.ManifestDigest, next.ManifestDigest = nil, nil, "", ""
+	return !logv1.Equal(old, next)
+}
+
+// oversteps reports whether a spec writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
+func oversteps(s Records, spec, old *logv1.VMSpec) bool {
+	if slices.ContainsFunc(spec.GetVolumes(), func(m *logv1.VolumeMount) bool {
+		return !m.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, m.GetVolume())
+	}) {
+		return true
+	}
+	h, was := spec.GetHealth(), old.GetHealth()
+	approved := probesElsewhere(old) && logv1.Equal(h.GetTcp(), was.GetTcp()) && logv1.Equal(h.GetHttp(), was.GetHttp())
+	return probesElsewhere(spec) && !approved
+}
+
+// probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
+func probesElsewhere(spec *logv1.VMSpec) bool {
+	h := spec.GetHealth()
+	a, err := netip.ParseAddr(h.GetTcp().GetHost() + h.GetHttp().GetHost())
+	if err != nil || a.IsLoopback() || a.IsUnspecified() {
+		return false
+	}
+	return !a.IsGlobalUnicast() || !slices.ContainsFunc(spec.Networks, func(i *logv1.Interface) bool {
+		address, _, _ := strings.Cut(i.GetAddress(), "/")
+		return address == a.String()
+	})
+}

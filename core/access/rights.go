@@ -1,0 +1,128 @@
+package access
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// Right is a kind of request that a principal may make.
+type Right string
+
+// The rights of users. docs/security.md describes them.
+const (
+	View       Right = "view"
+	Operate    Right = "operate"
+	Edit       Right = "edit"
+	Exec       Right = "exec"
+	ReachHost  Right = "reach-host"
+	Administer Right = "administer"
+)
+
+// The rights that do not depend on a role.
+const (
+	// Known is the right of every principal in the state.
+	Known Right = "known"
+	// AsNode and AsServer are the rights of members.
+	AsNode   Right = "node"
+	AsServer Right = "server"
+	// Join and Login are the rights of an invitation, and of the key that has spent it.
+	Join  Right = "join"
+	Login Right = "login"
+)
+
+// Role returns the lowest role that has the right, or 0 if no role has it.
+func (r Right) Role() logv1.Role {
+	switch r {
+	case View:
+		return logv1.Role_ROLE_VIEWER
+	case Operate:
+		return logv1.Role_ROLE_OPERATOR
+	case Edit, Exec:
+		return logv1.Role_ROLE_EDITOR
+	case ReachHost, Administer:
+		return logv1.Role_ROLE_ADMIN
+	}
+	return logv1.Role_ROLE_UNSPECIFIED
+}
+
+// Records are the records that decide whether a command reaches a host.
+type Records interface {
+	Surroundings
+	VM(name string) *logv1.VM
+	History(vm string) []*logv1.Generation
+	Snapshot(name string) *logv1.VMSnapshot
+}
+
+// RightFor returns the right that a command requires. An operation that is not listed is for admins.
+func RightFor(s Records, cmd *logv1.Command) Right {
+	right := RightForAdmin(s, cmd)
+	if (right == Operate || right == Edit) && affectsGuarded(s, cmd) {
+		return ReachHost
+	}
+	return right
+}
+
+// RightForAdmin returns the right for an operation alone. The affected VMs can only add ReachHost, which each admin has.
+func RightForAdmin(s Records, cmd *logv1.Command) Right {
+	editing := func(specs ...*logv1.VMSpec) Right {
+		if slices.ContainsFunc(specs, vmspec.ReachesHost) && !mutant.On("EditorReachesHost") {
+			return ReachHost
+		}
+		return Edit
+	}
+	specOf := func(vm string) *logv1.VMSpec { return s.VM(vm).GetSpec() }
+	switch op := cmd.Op.(type) {
+	case *logv1.Command_AddNode:
+		return Join
+	case *logv1.Command_Login:
+		return Login
+	case *logv1.Command_Readmit:
+		return AsNode
+	case *logv1.Command_SetAddress, *logv1.Command_Announce:
+		return AsServer
+	case *logv1.Command_Power:
+		if len(op.Power.GetNewDisks()) > 0 { // gives data up
+			return editing(specOf(op.Power.Name))
+		}
+		return Operate
+	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration, *logv1.Command_SessionOp,
+		*logv1.Command_Cordon, *logv1.Command_Drain, *logv1.Command_RestoreNode:
+		return Operate
+	case *logv1.Command_CreateVm:
+		return editing(op.CreateVm.GetSpec())
+	case *logv1.Command_UpdateVm:
+		if mutant.On("OperatorUpdates") {
+			return Operate
+		}
+		return editing(op.UpdateVm.GetSpec(), specOf(op.UpdateVm.GetName()))
+	case *logv1.Command_DeleteVm:
+		return editing(specOf(op.DeleteVm.GetName()))
+	case *logv1.Command_BuildVm:
+		return ReachHost
+	case *logv1.Command_RollbackVm:
+		specs := []*logv1.VMSpec{specOf(op.RollbackVm.GetName())}
+		for _, g := range s.History(op.RollbackVm.GetName()) {
+			specs = append(specs, g.Spec)
+		}
+		return editing(specs...)
+	case *logv1.Command_CloneSnapshot:
+		return editing(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
+	case *logv1.Command_RestoreSnapshot:
+		p := s.Snapshot(op.RestoreSnapshot.GetName())
+		return editing(p.GetSpec(), specOf(p.GetVm()))
+	case *logv1.Command_TagOnly:
+		if k := op.TagOnly.GetKind(); k != logv1.Kind_KIND_NODE && k != logv1.Kind_KIND_NETWORK {
+			return Edit
+		}
+	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
+		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopies, *logv1.Command_RecoverVolume,
+		*logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
+		*logv1.Command_PutSecret, *logv1.Command_DeleteSecret,
+		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
+		return Edit
+	}
+	return Administer
+}

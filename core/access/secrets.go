@@ -1,0 +1,147 @@
+package access
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"slices"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// This file decides which VMs use a secret, and how a request changes the record of a secret.
+//
+// The state has only encrypted values. Package rpc/hostapi encrypts and decrypts them, outside of the node.
+
+// sealBytes is the most that the encryption adds to a value.
+const sealBytes = 64
+
+// SecretSite is the part of the state that decides about secrets.
+type SecretSite struct {
+	Secret func(name string) *logv1.Secret
+	VM     func(name string) *logv1.VM
+	// Mounting yields the sorted names of the VMs that have a secret in any of their specs.
+	Mounting func(secret string) iter.Seq[string]
+	History  func(vm string) []*logv1.Generation
+	// Fallback returns the generation that a VM boots while its spec is not built, or nil.
+	Fallback func(*logv1.VM) *logv1.Generation
+}
+
+// UsedBy returns the sorted names of the secrets in a VM's spec, and in the earlier specs that its host may still run.
+func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
+	if vm.Deleting {
+		return nil
+	}
+	mounts := vm.Spec.GetSecrets()
+	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
+		fallback := s.Fallback(vm)
+		for _, g := range s.History(vm.Name) {
+			if g == fallback || g.SpecGeneration >= running && !record.HasEnded(vm) && !mutant.On("RunningSpecLosesSecret") {
+				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
+			}
+		}
+	}
+	for _, m := range mounts {
+		names = append(names, m.Secret)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// Users returns the sorted names of the VMs that use a secret.
+func (s SecretSite) Users(secret string) []string {
+	return slices.DeleteFunc(slices.Collect(s.Mounting(secret)), func(name string) bool { return !slices.Contains(s.UsedBy(s.VM(name)), secret) })
+}
+
+// IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
+func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
+	return vm.GetRun() && (slices.Contains(s.UsedBy(vm), name) || mutant.On("HostGetsAllSecrets"))
+}
+
+// CheckSpec returns an error if a spec names a secret that does not exist.
+func (s SecretSite) CheckSpec(spec *logv1.VMSpec) *logv1.Error {
+	for i, m := range spec.GetSecrets() {
+		if s.Secret(m.Secret) == nil {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
+		}
+	}
+	return nil
+}
+
+// Put returns the record after a PutSecretOp in the entry at index. A new secret gets uid. If the operation changes
+// nothing, the result is the present record.
+func (s SecretSite) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
+	if err := checkSealed(op.GetName(), op.GetEncrypted()); err != nil {
+		return nil, err
+	}
+	old, next := s.Secret(op.Name), &logv1.Secret{Name: op.Name, Uid: uid, CreateTime: now}
+	if old != nil && !op.Replace {
+		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.SecretExists, op.Name)
+	} else if old != nil {
+		next = logv1.Clone(old)
+	}
+	if !bytes.Equal(next.Encrypted, op.Encrypted) {
+		next.Encrypted, next.UpdateTime = op.Encrypted, now
+	}
+	merged := record.ApplyTags(&logv1.Tags{Labels: next.Labels, Annotations: next.Annotations}, tags, index)
+	next.Labels, next.Annotations = merged.Labels, merged.Annotations
+	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {
+		return nil, err
+	}
+	if err := vmspec.ValidateAnnotations("annotations", next.Annotations); err != nil {
+		return nil, err
+	}
+	if logv1.Equal(old, next) {
+		return old, nil
+	}
+	next.Revision = index
+	return next, nil
+}
+
+func checkSealed(name string, encrypted []byte) *logv1.Error {
+	size := len(encrypted)
+	if size > sealBytes {
+		size -= sealBytes
+	}
+	return vmspec.ValidateSecret(name, size)
+}
+
+// Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
+func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
+	old := s.Secret(op.GetName())
+	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) && !mutant.On("ResealUndoesReplace") || checkSealed(op.Name, op.Encrypted) != nil {
+		return nil
+	}
+	next := logv1.Clone(old)
+	next.Encrypted = op.Encrypted
+	return next
+}
+
+// CheckDelete returns why a secret can't be deleted, or nil. A uid and a revision are those that the caller has read.
+func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error {
+	switch old := s.Secret(name); {
+	case old == nil:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.SecretNotFound, name)
+	case uid != "" && uid != old.Uid:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, name, old.Uid, uid)
+	case revision != 0 && revision < old.Revision:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
+	}
+	if users := s.Users(name); len(users) > 0 && !mutant.On("UsedSecretIsDeleted") {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, record.DescribeNames(users), users[0])
+	}
+	return nil
+}
+
+// SecretResponse returns the answer to a change. The state keeps answers after a deletion, so they lack the value.
+func SecretResponse(r *logv1.Secret) *logv1.Response {
+	r = logv1.Clone(r)
+	r.Encrypted = nil
+	return &logv1.Response{Result: &logv1.Response_Secret{Secret: r}}
+}

@@ -1,0 +1,137 @@
+package cluster
+
+import (
+	"bufio"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+
+	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file reads and writes the file format of a cluster's backups.
+
+// BackupMagic begins a backup, which is a file with a whole state:
+//
+//	"blixard backup 3" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
+//
+// Messages are length-delimited. A backup contains the records of VMs, but not their disks or
+// memory.
+const BackupMagic = "blixard backup 3\n"
+
+// ErrBackup means that a file is not a backup, or is damaged.
+var ErrBackup = errors.New("this is not a complete backup")
+
+// writeBackupFile writes a backup. records calls its argument for each of header.Records records.
+func writeBackupFile(to io.Writer, header *logv1.BackupHeader, records func(func(key string, value []byte))) error {
+	sum := sha256.New()
+	w := bufio.NewWriter(io.MultiWriter(to, sum))
+	_, _ = w.WriteString(BackupMagic) // Flush returns the first error
+	err := writeDelimited(w, header)
+	records(func(key string, value []byte) {
+		if err == nil {
+			err = writeDelimited(w, &logv1.Record{Key: []byte(key), Value: value})
+		}
+	})
+	if err = cmp.Or(err, w.Flush()); err == nil {
+		_, err = to.Write(sum.Sum(nil))
+	}
+	return err
+}
+
+func writeDelimited(w io.Writer, m proto.Message) error {
+	_, err := protodelim.MarshalOptions{MarshalOptions: proto.MarshalOptions{Deterministic: true}}.MarshalTo(w, m)
+	return err
+}
+
+// maxRecordBytes limits the size of one message in a backup.
+const maxRecordBytes = 64 << 20
+
+// readBackupFile reads a backup, and passes its records to load. Missing, modified or trailing data is an error that
+// wraps ErrBackup, and takes precedence over the error of load.
+func readBackupFile(from io.Reader, load func(records func(yield func(key, value []byte) bool)) error) (*logv1.BackupHeader, error) {
+	r := NewSummedReader(from)
+	if !r.Begins(BackupMagic) {
+		return nil, fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
+	}
+	h := &logv1.BackupHeader{}
+	if err := r.Message(h, maxRecordBytes); err != nil {
+		return nil, fmt.Errorf("%w: decode the header: %w", ErrBackup, err)
+	}
+	var failed error
+	read := uint64(0)
+	err := load(func(yield func(key, value []byte) bool) {
+		// The checksum needs all records, even after one that load rejects.
+		for loading := true; read < h.Records; read++ {
+			rec := &logv1.Record{}
+			if failed = r.Message(rec, maxRecordBytes); failed != nil {
+				return
+			}
+			loading = loading && yield(rec.Key, rec.Value)
+		}
+	})
+	if failed != nil {
+		return nil, fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, read+1, h.Records, failed)
+	}
+	if !r.Ends() {
+		return nil, fmt.Errorf("%w: the checksum does not match the content", ErrBackup)
+	}
+	return h, err
+}
+
+// SummedReader reads a file of length-delimited messages that ends with the SHA-256 of all preceding
+// bytes.
+type SummedReader struct {
+	r   *bufio.Reader
+	sum hash.Hash
+}
+
+// NewSummedReader returns a Summed for r, which must be at the start of the file.
+func NewSummedReader(r io.Reader) *SummedReader {
+	return &SummedReader{bufio.NewReader(r), sha256.New()}
+}
+
+func (s *SummedReader) Read(p []byte) (int, error) {
+	n, err := s.r.Read(p)
+	s.sum.Write(p[:n])
+	return n, err
+}
+
+// ReadByte implements io.ByteReader, which protodelim requires.
+func (s *SummedReader) ReadByte() (byte, error) {
+	b, err := s.r.ReadByte()
+	if err == nil {
+		s.sum.Write([]byte{b})
+	}
+	return b, err
+}
+
+// Begins reads the next bytes, and reports whether they equal magic.
+func (s *SummedReader) Begins(magic string) bool {
+	b := make([]byte, len(magic))
+	_, err := io.ReadFull(s, b)
+	return err == nil && string(b) == magic
+}
+
+// Message reads the next message into m, and fails if it is larger than most bytes.
+func (s *SummedReader) Message(m proto.Message, most int64) error {
+	err := protodelim.UnmarshalOptions{MaxSize: most}.UnmarshalFrom(s, m)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return errors.New("the file ends here")
+	}
+	return err
+}
+
+// Ends reports whether the rest of the file is exactly the correct checksum.
+func (s *SummedReader) Ends() bool {
+	want := s.sum.Sum(nil)
+	got := make([]byte, len(want)+1)
+	n, _ := io.ReadFull(s.r, got)
+	return n == len(want) && string(got[:n]) == string(want)
+}

@@ -1,0 +1,86 @@
+package index
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/sorted"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// This file finds records by their labels and by a few other terms, so that no request visits all records.
+
+// Catalog is an inverted index from terms to records. The zero value is empty.
+type Catalog struct {
+	keys sorted.Map[string, string] // Term.prefix, name of a record -> its key in the state
+}
+
+// Copy returns an independent copy in constant time.
+func (x *Catalog) Copy() Catalog { return Catalog{*x.keys.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *Catalog) String() string { return fmt.Sprintf("%q %q", x.keys.Keys(), x.keys.Values()) }
+
+// Update replaces the entries of the record old with those of now. Either may be nil.
+func (x *Catalog) Update(key string, old, now proto.Message) {
+	kind, oldName := identify(old)
+	newKind, newName := identify(now)
+	if kind = max(kind, newKind); kind == 0 {
+		return
+	}
+	var oldBuffer, newBuffer [4]Term
+	was, is := appendState(oldBuffer[:0], old), appendState(newBuffer[:0], now)
+	if oldName != newName || !isSameConfig(old, now) && !(mutant.On("NewLabelsNotIndexed") && kind == 'v') {
+		was, is = appendConfig(was, old), appendConfig(is, now)
+	}
+	if oldName == newName && slices.Equal(was, is) {
+		return
+	}
+	for _, t := range was {
+		x.keys.Delete(t.prefix(kind) + oldName)
+	}
+	for _, t := range is {
+		x.keys.Set(t.prefix(kind)+newName, key)
+	}
+}
+
+// Find yields the keys of the records of type M that have all terms, in the order of their names. Only names
+// above after count. At least one term is required. The index may change between two keys.
+//
+// The lists of the terms are intersected by a leapfrog join (Veldhuizen, 2014), so the rarest term bounds the time.
+func Find[M proto.Message](x *Catalog, after string, terms ...Term) iter.Seq[string] {
+	var none M
+	kind, _ := identify(none)
+	return func(yield func(string) bool) {
+		for from, matched, i := after+"\x00", 0, 0; ; i = (i + 1) % len(terms) {
+			name, key := x.seek(terms[i].prefix(kind), from)
+			if key == "" {
+				return
+			}
+			if name != from {
+				from, matched = name, 0
+			}
+			if matched++; matched == len(terms) {
+				if !yield(key) {
+					return
+				}
+				from, matched = name+"\x00", 0
+			}
+		}
+	}
+}
+
+// seek returns the first record of a term whose name is at least from, or empty strings.
+func (x *Catalog) seek(prefix, from string) (name, key string) {
+	x.keys.Ascend(prefix+from, func(entry, value string) bool {
+		if rest, ok := strings.CutPrefix(entry, prefix); ok {
+			name, key = rest, value
+		}
+		return false
+	})
+	return name, key
+}

@@ -1,0 +1,183 @@
+package index
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Term is a property by which records can be found.
+type Term string
+
+// The terms without a value.
+const (
+	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
+	Listed Term = "*"
+	// Searching is a term of the VMs and volumes whose data are searched, and of the hosts that have not reported theirs.
+	Searching Term = "s"
+	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
+	CallsPeers Term = "c"
+	// HasOrphans is a term of the hosts with volumes that the state lacks.
+	HasOrphans Term = "o"
+	// HadKeys is a term of the nodes that are or were servers.
+	HadKeys Term = "k"
+	// HasNix is a term of the hosts with Nix.
+	HasNix Term = "x"
+	// ReachesHosts is a term of the networks that may connect to ports of the hosts.
+	ReachesHosts Term = "h"
+)
+
+// Labels returns a term for each label, sorted.
+func Labels(labels map[string]string) (terms []Term) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		terms = append(terms, Term("l"+strconv.Quote(key)+labels[key]))
+	}
+	return terms
+}
+
+// OfVM returns the term of the snapshots of a VM.
+func OfVM(name string) Term { return Term("v" + name) }
+
+// OfFleet returns the term of the VMs with the annotation of a fleet.
+func OfFleet(name string) Term { return Term("f" + name) }
+
+// WithHypervisor returns the term of the hosts with a version of a hypervisor. No host has that of an empty version.
+func WithHypervisor(h logv1.Hypervisor, version string) Term {
+	return Term("y" + placement.VersionClass(h, version))
+}
+
+// OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
+func OnNode(id uint64) Term { return Term("n" + strconv.FormatUint(id, 10)) }
+
+// portsInTerm keeps a wide range of ports from filling the index.
+const portsInTerm = 16
+
+// NearPorts returns the terms for the ports from first to last. A VM that publishes one of them has one of the terms.
+func NearPorts(first, last uint32) (terms []Term) {
+	for block := first / portsInTerm; block <= last/portsInTerm; block++ {
+		terms = append(terms, Term("p"+strconv.Itoa(int(block))))
+	}
+	return terms
+}
+
+// AtLevel returns the term of the nodes that support a level, and no higher one.
+func AtLevel(level uint32) Term { return Term("e" + strconv.Itoa(int(level))) }
+
+// prefix includes the length, because a label may contain any byte.
+func (t Term) prefix(kind byte) string {
+	return string(rune(kind)) + strconv.Itoa(len(t)) + ":" + string(t)
+}
+
+// identify returns a letter for the type of a record, and its name. The letter is 0 for a type without terms.
+func identify(record proto.Message) (kind byte, name string) {
+	switch r := record.(type) {
+	case *logv1.VM:
+		return 'v', r.GetName()
+	case *logv1.Node:
+		return 'n', r.GetName()
+	case *logv1.ClusterVolume:
+		return 'b', r.GetName()
+	case *logv1.ClusterNetwork:
+		return 'w', r.GetName()
+	case *logv1.VMSnapshot:
+		return 's', r.GetName()
+	case *logv1.ArtifactRecord:
+		return 'a', r.GetDigest()
+	case *logv1.Secret:
+		return 'p', r.GetName()
+	case *logv1.User:
+		return 'u', r.GetName()
+	}
+	return 0, ""
+}
+
+// isSameConfig reports whether two versions of a record certainly have the same result of appendConfig.
+// Nearly every entry of the log stores a VM and a node, and leaves these pointers as they are.
+func isSameConfig(old, now proto.Message) bool {
+	switch o := old.(type) {
+	case *logv1.VM:
+		n, ok := now.(*logv1.VM)
+		return ok && o.Tags == n.Tags && o.Spec == n.Spec
+	case *logv1.Node:
+		n, ok := now.(*logv1.Node)
+		return ok && o.Level == n.Level && o.Tags == n.Tags && o.Host.GetFacts() == n.Host.GetFacts()
+	}
+	return false
+}
+
+// appendConfig appends the terms of a record that rarely change.
+func appendConfig(terms []Term, record proto.Message) []Term {
+	var labels map[string]string
+	if r, ok := record.(interface{ GetTags() *logv1.Tags }); ok {
+		labels = r.GetTags().GetLabels()
+	}
+	switch r := record.(type) {
+	case *logv1.VM:
+		if fleet := r.Tags.GetAnnotations()[vmspec.FleetAnnotation]; fleet != "" {
+			terms = append(terms, OfFleet(fleet))
+		}
+		for _, w := range r.Spec.GetNetworks() {
+			for _, p := range w.Ports {
+				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
+			}
+		}
+	case *logv1.Node:
+		terms, labels = appendIf(append(terms, Listed, AtLevel(r.Level)), HasNix, r.Host.GetFacts().GetNix()), placement.HostLabels(r)
+		for _, h := range r.Host.GetFacts().GetHypervisors() {
+			terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
+		}
+	case *logv1.ClusterVolume:
+		terms = appendIf(terms, Listed, r.Owner == "")
+	case *logv1.ClusterNetwork:
+		terms = appendIf(append(terms, Listed), ReachesHosts, len(r.Spec.GetHostPorts()) > 0)
+	case *logv1.VMSnapshot:
+		terms = append(terms, Listed, OfVM(r.Vm))
+	case *logv1.ArtifactRecord:
+		terms = appendNodes(append(terms, Listed), r.Nodes)
+	case *logv1.Secret:
+		terms, labels = append(terms, Listed), r.Labels
+	case *logv1.User:
+		terms = append(terms, OnNode(r.NodeId))
+	}
+	if len(labels) == 0 {
+		return terms
+	}
+	return append(terms, Labels(labels)...)
+}
+
+// appendState appends the other terms of a record.
+func appendState(terms []Term, stored proto.Message) []Term {
+	switch r := stored.(type) {
+	case *logv1.VM:
+		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
+		terms = appendIf(terms, CallsPeers, isPlaced && (record.IsMigrating(r) || r.Status.GetBuiltGeneration() != r.SpecGeneration))
+		return appendNodes(appendIf(terms, Searching, r.Searching), r.Runner.GetNodes())
+	case *logv1.ClusterVolume:
+		return appendIf(terms, Searching, r.Replication.GetSearching())
+	case *logv1.Node:
+		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
+		return appendIf(appendIf(terms, Searching, r.Host.GetUnsearched()), HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)
+	}
+	return terms
+}
+
+func appendIf(terms []Term, t Term, condition bool) []Term {
+	if condition {
+		return append(terms, t)
+	}
+	return terms
+}
+
+func appendNodes(terms []Term, ids []uint64) []Term {
+	for _, id := range ids {
+		terms = append(terms, OnNode(id))
+	}
+	return terms
+}

@@ -1,0 +1,127 @@
+package index
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/sorted"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file indexes the VMs by what they use, so that no request about an image or a secret visits all VMs.
+//
+// A VM is listed for its spec, and for each spec in its history. Callers that care about fewer specs check the VMs that they get.
+
+// Usage has the users of artifacts, secrets and hosts. The zero value is empty. Each query yields names of VMs, in ascending order.
+type Usage struct {
+	counts sorted.Map[string, int] // kind, name, "\x00", name of a VM -> number of references
+}
+
+const (
+	artifact  = "a"
+	secret    = "s"
+	disksOn   = "d"
+	reference = "r"
+)
+
+// Copy returns an independent copy in constant time.
+func (x *Usage) Copy() Usage { return Usage{*x.counts.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *Usage) String() string { return fmt.Sprintf("%q %v", x.counts.Keys(), x.counts.Values()) }
+
+// OfArtifact yields the VMs that need the artifact with a digest.
+func (x *Usage) OfArtifact(digest string) iter.Seq[string] { return x.users(artifact + digest) }
+
+// OfReference yields the VMs whose written spec names a container image by a reference, in the form of vmspec.ImageReference.
+func (x *Usage) OfReference(name string) iter.Seq[string] { return x.users(reference + name) }
+
+// OfSecret yields the VMs that mount a secret.
+func (x *Usage) OfSecret(name string) iter.Seq[string] { return x.users(secret + name) }
+
+// Unplaced yields the VMs without a host that have a disk on a node.
+func (x *Usage) Unplaced(node uint64) iter.Seq[string] { return x.users(fmt.Sprint(disksOn, node)) }
+
+// First returns at most limit names.
+func First(names iter.Seq[string], limit int) (list []string) {
+	for name := range names {
+		if len(list) == limit {
+			break
+		}
+		list = append(list, name)
+	}
+	return list
+}
+
+func (x *Usage) users(thing string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		prefix := thing + "\x00"
+		x.counts.Ascend(prefix, func(key string, _ int) bool { return strings.HasPrefix(key, prefix) && yield(key[len(prefix):]) })
+	}
+}
+
+// UpdateVM replaces the entries of the record old with those of now. Either may be nil.
+func (x *Usage) UpdateVM(old, now *logv1.VM) {
+	// Nearly every entry of the log changes a VM, and leaves these pointers as they are.
+	if old.GetSpec() != now.GetSpec() || old.GetPins() != now.GetPins() {
+		x.countSpec(now.GetName(), now.GetSpec(), now.GetPins(), +1)
+		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
+	}
+	if was, is := old.GetWrittenSpec().GetContainer().GetReference(), now.GetWrittenSpec().GetContainer().GetReference(); was != is {
+		x.countReference(now.GetName(), is, +1)
+		x.countReference(old.GetName(), was, -1)
+	}
+	if was, is := strandedDisks(old), strandedDisks(now); !slices.Equal(was, is) {
+		for _, d := range is {
+			x.count(fmt.Sprint(disksOn, d.NodeId), now.Name, +1)
+		}
+		for _, d := range was {
+			x.count(fmt.Sprint(disksOn, d.NodeId), old.Name, -1)
+		}
+	}
+}
+
+func (x *Usage) countReference(vm, written string, delta int) {
+	if name, _ := vmspec.ImageReference("", written); name != "" {
+		x.count(reference+name, vm, delta)
+	}
+}
+
+func strandedDisks(vm *logv1.VM) []*logv1.VMDisk {
+	if vm.GetPlacement() != nil {
+		return nil
+	}
+	return vm.GetDisks()
+}
+
+// UpdateHistory is UpdateVM for the earlier specs of a VM.
+func (x *Usage) UpdateHistory(old, now *logv1.History) {
+	for _, g := range now.GetGenerations() {
+		x.countSpec(now.Vm, g.Spec, g.Pins, +1)
+	}
+	for _, g := range old.GetGenerations() {
+		x.countSpec(old.Vm, g.Spec, g.Pins, -1)
+	}
+}
+
+func (x *Usage) countSpec(vm string, spec *logv1.VMSpec, pins *logv1.Pins, delta int) {
+	for _, a := range record.InputArtifacts(spec, pins) {
+		x.count(artifact+a.Digest, vm, delta)
+	}
+	for _, m := range spec.GetSecrets() {
+		x.count(secret+m.Secret, vm, delta)
+	}
+}
+
+func (x *Usage) count(thing, vm string, delta int) {
+	key := thing + "\x00" + vm
+	if count, _ := x.counts.Get(key); count+delta == 0 {
+		x.counts.Delete(key)
+	} else {
+		x.counts.Set(key, count+delta)
+	}
+}

@@ -1,0 +1,140 @@
+package member
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// This file decides when a new boot of a host may follow the previous one.
+//
+// An epoch is the time in which one boot has the host's leases. The next epoch may begin when no VM of
+// the previous boot can be running. Usually a fence and the identities of the hardware show that.
+// After an orderly shutdown, the previous boot has reported it: see [NextShutdown].
+
+// The events of a boot that gets no epoch.
+const (
+	// EventRefused is the event of a boot that may run on another machine.
+	EventRefused = "HostRefused"
+	// EventCloned is the event of a boot that runs at the same time as the boot with the epoch.
+	EventCloned = "HostCloned"
+)
+
+// HasEvent reports whether the event Refused or Cloned was already added for a boot.
+func HasEvent(n *logv1.Node, event, boot string) bool {
+	return slices.Contains(n.GetHost().GetRefusedBoots(), event+" "+boot)
+}
+
+// PreviousBoot is the newest epoch of a host, as a new boot finds it.
+type PreviousBoot struct {
+	Node *logv1.Node
+	// VMs has the name of one placed VM for each lease class that is in use.
+	VMs map[logv1.LeaseClass]string
+	// OnlyVoter is set if the node is the only voter of its cluster.
+	OnlyVoter bool
+	// LongWindowEnd is a clause with the estimated end of the long window, or "".
+	LongWindowEnd string
+}
+
+// Refusal returns why a new boot gets no leases after the fence, with the remedy. The result is "" if
+// no VM of the previous boot can be running. machine has the identities of the new boot's hardware.
+//
+//	proof                       VMs under a long lease     VMs under no lease
+//	same machine                accepted                   accepted
+//	none                        after the long window      after a confirmation
+//	none, of the only voter     after the long window      accepted
+//	none, after a shutdown      accepted                   accepted
+//	another machine             after the long window      after a confirmation; the only voter: after the long window
+//	confirmed to be off         accepted                   accepted
+//
+// A shutdown counts only if neither boot has an identity. Another machine that has run beside the previous boot always needs
+// a confirmation, because its disks lack the later writes.
+// The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
+// this one can't control, and a plain reboot must succeed.
+func (p PreviousBoot) Refusal(boot string, machine []string) string {
+	h := p.Node.Host
+	was := h.GetFacts().GetMachineIds()
+	if h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(was, machine) {
+		return ""
+	}
+	why := text.RebootedUnproven.With()
+	another := len(was) > 0 && len(machine) > 0
+	if another {
+		why = text.OtherMachine.With()
+	}
+	long, none := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG], p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
+	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
+	switch {
+	case another && HasEvent(p.Node, EventCloned, boot):
+		return text.CopyIsOutdated.With(p.Node.Name)
+	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, EventCloned, boot): // the disks of a copy may be outdated
+		return ""
+	case none != "" && !p.OnlyVoter:
+		return text.OldMachineNoLease.With(why, none, confirm)
+	case (long != "" || none != "" && another) && (h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG || mutant.On("RebootNeedsConfirmation")):
+		return text.OldMachineUntilLease.With(why, cmp.Or(long, none), p.LongWindowEnd, confirm)
+	}
+	return ""
+}
+
+// NeedsFence reports whether a boot must wait for the fence of an active epoch. The fence waits for
+// short leases, so it is not needed in two cases:
+//   - The previous boot has completed a shutdown, and the machine has the same identity, or still none.
+//   - The host is the only voter, and has no VM with a short lease.
+func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
+	h := p.Node.Host
+	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) || p.Refusal(boot, machine) != "" || mutant.On("RebootWaitsForFence") {
+		return true
+	}
+	was := h.GetFacts().GetMachineIds()
+	isRebooted := h.Shutdown.GetComplete() && (sameMachine(was, machine) || len(was)+len(machine) == 0)
+	return !isRebooted && (!p.OnlyVoter || p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != "")
+}
+
+// NextShutdown returns a host's record of its shutdown after the report in the entry at index. nil
+// stands for no shutdown. The result is recorded itself if the report changes nothing.
+//
+//	none ──► begun ──► complete
+//	 ▲         │          │
+//	 └─────────┴──────────┘ cancelled
+//
+// Reports may arrive late, after a cancelled shutdown. So a report completes only the shutdown whose
+// index it has. A host that has received this index starts no VM until the record is gone.
+func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutdown {
+	switch {
+	case reported == nil:
+		return nil
+	case recorded == nil:
+		return &logv1.Shutdown{Index: index}
+	case reported.Complete && reported.Index == recorded.Index && !recorded.Complete:
+		return reported
+	}
+	return recorded
+}
+
+// ShutdownEvent returns the event of a new result of NextShutdown.
+func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
+	switch {
+	case s == nil:
+		return "HostShutdownCancelled", text.ShutdownCancelled.With()
+	case s.Complete:
+		return "HostShutDown", text.NodeShutDown.With()
+	}
+	return "HostShuttingDown", text.HostShutsDown.With()
+}
+
+// ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
+func ForgetRefusal(h *logv1.HostState) {
+	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, EventRefused+" ") })
+	h.RefusedBoot, h.RefusedMachineIds = "", nil
+}
+
+// MayPredateRestore reports whether a guest may still run under an unreported lease of an earlier generation. A boot id
+// that differs from that of the backup does not rule that out, because the machine may have rebooted before the restore.
+func MayPredateRestore(p *logv1.Placement, generation uint64) bool {
+	return p.Lease == logv1.LeaseClass_LEASE_CLASS_NONE && p.Incarnation.GetGeneration() < generation
+}

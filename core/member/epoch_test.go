@@ -1,0 +1,96 @@
+package member
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestNeedsFence(t *testing.T) {
+	const (
+		none  = logv1.LeaseClass_LEASE_CLASS_NONE
+		long  = logv1.LeaseClass_LEASE_CLASS_LONG
+		short = logv1.LeaseClass_LEASE_CLASS_SHORT
+	)
+	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
+	same, other := []string{"dmi:1"}, []string{"dmi:2"}
+	for _, c := range []struct {
+		name      string
+		shutdown  *logv1.Shutdown
+		onlyVoter bool
+		lease     logv1.LeaseClass
+		boot      string
+		machine   []string
+		want      bool
+	}{
+		{"power cut", nil, false, long, "new", same, true},
+		{"power cut during a shutdown", begun, false, long, "new", same, true},
+		{"shutdown", complete, false, short, "new", same, false},
+		{"shutdown, machine without the identity", complete, false, long, "new", nil, true},
+		{"shutdown, another machine, short leases", complete, false, short, "new", other, true},
+		{"shutdown, another machine", complete, false, long, "new", other, true},
+		{"shutdown, known clone", complete, false, short, "clone", nil, true},
+		{"shutdown, same boot", complete, false, short, "old", same, true},
+		{"only voter", nil, true, none, "new", nil, false},
+		{"only voter, another machine", nil, true, none, "new", other, true},
+		{"only voter with a short lease", nil, true, short, "new", same, true},
+		{"only voter with a long lease, unknown machine", nil, true, long, "new", nil, true},
+	} {
+		host := &logv1.HostState{
+			BootId: "old", EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Shutdown: c.shutdown,
+			Facts: &logv1.HostFacts{MachineIds: same}, RefusedBoots: []string{EventCloned + " clone"},
+		}
+		p := PreviousBoot{Node: &logv1.Node{Host: host}, VMs: map[logv1.LeaseClass]string{c.lease: "db"}, OnlyVoter: c.onlyVoter}
+		if got := p.NeedsFence(c.boot, c.machine); got != c.want {
+			t.Errorf("%s: NeedsFence is %t", c.name, got)
+		}
+	}
+}
+
+func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
+	host := &logv1.HostState{BootId: "old", EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Shutdown: &logv1.Shutdown{Complete: true}}
+	p := PreviousBoot{Node: &logv1.Node{Host: host}, VMs: map[logv1.LeaseClass]string{logv1.LeaseClass_LEASE_CLASS_LONG: "db"}}
+	if p.NeedsFence("new", nil) || !p.NeedsFence("new", []string{"mac:other"}) {
+		t.Error("only a boot without an identity may skip the fence")
+	}
+}
+
+// Seed 1327474: the copy of a host got the leases after a fence, and started a VM with old data.
+func TestCopyBesideItsOriginalNeedsConfirmation(t *testing.T) {
+	h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_FENCED_LONG, Facts: &logv1.HostFacts{MachineIds: []string{"dmi:original"}},
+		RefusedBoots: []string{EventCloned + " copy"}}
+	p, other := PreviousBoot{Node: &logv1.Node{Host: h}}, []string{"dmi:other"}
+	if p.Refusal("copy", other) == "" || p.Refusal("moved disk", other) != "" {
+		t.Error("only the boot that has run beside the original must be refused")
+	}
+	if h.EpochState = logv1.EpochState_EPOCH_STATE_OFF; p.Refusal("copy", other) != "" {
+		t.Error("the confirmation has no effect")
+	}
+}
+
+func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
+	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
+	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{
+		{nil, nil, nil},
+		{nil, complete, &logv1.Shutdown{Index: 9}},
+		{begun, &logv1.Shutdown{Index: 5, Complete: true}, begun},
+		{begun, begun, begun},
+		{begun, complete, complete},
+		{complete, begun, complete},
+		{complete, nil, nil},
+	} {
+		if got := NextShutdown(c.recorded, c.reported, 9); !proto.Equal(got, c.want) {
+			t.Errorf("recorded %v, reported %v: got %v, want %v", c.recorded, c.reported, got, c.want)
+		}
+	}
+}
+
+// Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
+func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
+	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{EventRefused + " present", EventCloned + " copy", EventRefused + " late"}}}
+	if ForgetRefusal(n.Host); HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "copy") {
+		t.Errorf("the marks are %q", n.Host.RefusedBoots)
+	}
+}

@@ -1,0 +1,273 @@
+package member
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file decides which servers of a cluster vote.
+//
+// The state records what each server shall be, and the leader moves the Raft configuration towards
+// that, one change at a time:
+//
+//	record             the server
+//	(neither flag)     votes as soon as it has caught up
+//	Node.standby       votes when it has caught up and a vote is open (Meta.open_votes)
+//	Node.demoted       does not vote, until a user promotes it
+//
+// A vote opens when a voter is removed or replaced, and for the second and third server of a
+// cluster. A voter that has been absent for too long is replaced in two changes. First it becomes a
+// standby server, so that the quorum never grows while it is missing. Then the open vote is filled.
+// Each step depends only on the state, so a new leader continues where the old one has stopped.
+
+// MaxServers is the maximum number of servers in a cluster, with or without a vote.
+const MaxServers = 7
+
+// usualVoters is the number of voters that a cluster gets unless its invitations ask for more.
+const usualVoters = 3
+
+const (
+	joining = logv1.ServerState_SERVER_STATE_JOINING
+	learner = logv1.ServerState_SERVER_STATE_LEARNER
+	voter   = logv1.ServerState_SERVER_STATE_VOTER
+	leaving = logv1.ServerState_SERVER_STATE_LEAVING
+)
+
+// Group is the servers of a state. The methods that apply an entry modify Meta and their node, so
+// both must be copies.
+type Group struct {
+	Meta    *logv1.Meta
+	Servers []*logv1.Node
+	// Tokens are needed only to apply an entry.
+	Tokens []*logv1.Token
+}
+
+// VoteEvent describes a change of a server. The zero value stands for none.
+type VoteEvent struct{ Type, Message string }
+
+func stays(n *logv1.Node) bool   { return n.Server != leaving }
+func mayVote(n *logv1.Node) bool { return stays(n) && !n.Demoted }
+
+// keepsVote reports whether a server votes, and is neither removed nor demoted.
+func keepsVote(n *logv1.Node) bool { return n.Server == voter && !n.Demoted }
+
+func standsBy(n *logv1.Node) bool { return mayVote(n) && n.Standby && n.Server != voter }
+
+// shallVote reports whether a server votes, or will do so without an open vote.
+func shallVote(n *logv1.Node) bool { return mayVote(n) && !standsBy(n) }
+
+func isSpare(n *logv1.Node) bool { return standsBy(n) && n.Absence == nil }
+
+// AwaitsStart reports whether a member was made a server, and its daemon has not started as one.
+// Such a node gets no Raft messages: a second copy of its disk could still become that server.
+func AwaitsStart(n *logv1.Node) bool {
+	return n.GetServer() == joining && n.Start == 0 && n.ServerSince > n.Id
+}
+
+func (g Group) count(matches func(*logv1.Node) bool) (count int) {
+	for _, n := range g.Servers {
+		if matches(n) {
+			count++
+		}
+	}
+	return count
+}
+
+// without returns the group of the other servers.
+func (g Group) without(id uint64) Group {
+	g.Servers = slices.DeleteFunc(slices.Clone(g.Servers), func(n *logv1.Node) bool { return n.Id == id })
+	return g
+}
+
+// IsFull reports whether the cluster can't have another server.
+func (g Group) IsFull() bool { return g.count(stays) >= MaxServers }
+
+// setOpen sets the number of open votes after a change of n. A vote stays open only for a server that
+// stands by or is invited. So a cluster that was shrunk on purpose does not grow again.
+func (g Group) setOpen(n *logv1.Node, open int) {
+	candidates := g.without(n.Id).count(standsBy)
+	if standsBy(n) {
+		candidates++
+	}
+	for _, t := range g.Tokens {
+		if t.NodeRole == logv1.NodeRole_NODE_ROLE_STANDBY {
+			candidates++
+		}
+	}
+	g.Meta.OpenVotes = uint32(max(0, min(open, candidates)))
+}
+
+func (g Group) open() int { return int(g.Meta.OpenVotes) }
+
+// InvitedRole returns the role of a new invitation. While a voter is lost and has no replacement,
+// a further voter would only raise the quorum, so the invited machine stands by.
+func (g Group) InvitedRole(asked logv1.NodeRole) logv1.NodeRole {
+	lost := g.count(func(n *logv1.Node) bool { return keepsVote(n) && n.Absence != nil })
+	if asked != logv1.NodeRole_NODE_ROLE_HOST && lost > g.count(isSpare) && !g.IsFull() {
+		return logv1.NodeRole_NODE_ROLE_STANDBY
+	}
+	return asked
+}
+
+// AdmitsServer reports whether an invitation with a role admits a server.
+func (g Group) AdmitsServer(role logv1.NodeRole) bool {
+	if role != logv1.NodeRole_NODE_ROLE_UNSPECIFIED {
+		return role != logv1.NodeRole_NODE_ROLE_HOST
+	}
+	return g.count(shallVote)+min(g.open(), g.count(isSpare)) < usualVoters && !g.IsFull()
+}
+
+// Admit records when a new server votes, by the role of its invitation.
+func (g Group) Admit(n *logv1.Node, role logv1.NodeRole) {
+	n.Standby = role != logv1.NodeRole_NODE_ROLE_SERVER
+	if role == logv1.NodeRole_NODE_ROLE_UNSPECIFIED {
+		g.openUsualVotes(n)
+	}
+}
+
+func (g Group) openUsualVotes(n *logv1.Node) {
+	g.setOpen(n, max(g.open(), usualVoters-g.without(n.Id).count(shallVote)))
+}
+
+// Readmit makes a node of an earlier generation a server again, at a log index. The node keeps the
+// role that it has in the backup, except that the first server always votes.
+func (g Group) Readmit(n *logv1.Node, index uint64) {
+	n.Server, n.ServerSince = joining, index
+	if len(g.Meta.Voters) == 0 {
+		n.Demoted, n.Standby = false, false
+	} else if standsBy(n) {
+		g.openUsualVotes(n)
+	}
+}
+
+// Remove marks a server as leaving, and opens its vote. An error leaves all unchanged.
+func (g Group) Remove(n *logv1.Node) *logv1.Error {
+	switch others := g.without(n.Id); {
+	case stays(n) && others.count(stays) == 0:
+		return refusal(text.LastServer, n.Name)
+	case slices.Equal(g.Meta.Voters, []uint64{n.Id}), mayVote(n) && others.count(mayVote) == 0:
+		return refusal(text.OnlyVoter, n.Name)
+	}
+	open := g.open()
+	if keepsVote(n) {
+		open++
+	}
+	n.Server = leaving
+	g.setOpen(n, open)
+	return nil
+}
+
+// SetVote applies a user's promotion or demotion at a log index. Without an event, nothing has changed.
+func (g Group) SetVote(n *logv1.Node, vote bool, index uint64) (VoteEvent, *logv1.Error) {
+	switch {
+	case n.Lost || !stays(n):
+		return VoteEvent{}, refusal(text.VoteOfRemoved, n.Name)
+	case vote:
+		return g.promote(n, index)
+	}
+	return g.demote(n)
+}
+
+// promote orders a vote for a node. A host becomes a server.
+func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
+	isHost := n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
+	switch {
+	case !isHost && shallVote(n):
+		return VoteEvent{}, nil
+	case n.Server != voter && n.Absence != nil,
+		isHost && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Address == ""):
+		return VoteEvent{}, refusal(text.PromoteSilent, n.Name)
+	case isHost && n.Host.GetFacts().GetHostOnly():
+		return VoteEvent{}, refusal(text.PromoteHostOnly, n.Name)
+	case isHost && g.IsFull():
+		return VoteEvent{}, refusal(text.PromoteBeyondLimit, MaxServers)
+	}
+	open, message := g.open(), text.PromoteOrdered
+	if isHost {
+		n.Server, n.ServerSince, message = joining, index, text.PromoteHostOrdered
+	} else if standsBy(n) {
+		open--
+	}
+	n.Demoted, n.Standby = false, false
+	g.setOpen(n, open)
+	return VoteEvent{"NodePromoted", message.With()}, nil
+}
+
+// demote orders that a server does not vote. The vote is not opened for another server.
+func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
+	others := g.without(n.Id)
+	rest := others.count(keepsVote)
+	responding := others.count(func(n *logv1.Node) bool { return keepsVote(n) && n.Absence == nil })
+	switch {
+	case n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED:
+		return VoteEvent{}, refusal(text.DemoteHost, n.Name)
+	case n.Demoted:
+		return VoteEvent{}, nil
+	case rest == 0:
+		return VoteEvent{}, refusal(text.OnlyVoter, n.Name)
+	case n.Server == voter && responding <= rest/2:
+		absent := others.Servers[slices.IndexFunc(others.Servers, func(n *logv1.Node) bool { return keepsVote(n) && n.Absence != nil })]
+		return VoteEvent{}, refusal(text.DemoteLosesQuorum, n.Name, responding, rest, absent.Name)
+	}
+	n.Demoted = true
+	g.setOpen(n, g.open())
+	return VoteEvent{"NodeDemoted", text.DemoteOrdered.With()}, nil
+}
+
+// Follow updates a server that is not leaving to the Raft configuration in Meta.
+func (g Group) Follow(n *logv1.Node) VoteEvent {
+	was := n.Server
+	switch {
+	case slices.Contains(g.Meta.Voters, n.Id):
+		n.Server = voter
+	case slices.Contains(g.Meta.Learners, n.Id):
+		n.Server = learner
+	}
+	switch {
+	case was == learner && n.Server == voter:
+		if n.Standby {
+			g.setOpen(n, g.open()-1)
+		}
+		return VoteEvent{"VoteGained", text.VoteGained.With(len(g.Meta.Voters))}
+	case was != voter || n.Server != learner:
+		return VoteEvent{}
+	case n.Demoted:
+		return VoteEvent{"VoteLost", text.VoteGivenUp.With(len(g.Meta.Voters))}
+	}
+	n.Standby = true
+	g.setOpen(n, g.open()+1)
+	return VoteEvent{"VoteLost", text.VoteOfAbsent.With(g.absenceLimit())}
+}
+
+// VoterSilence returns the nanoseconds without an answer after which a server is absent. A lost machine is
+// absent before its host is shown as unreachable.
+func VoterSilence(s *logv1.Settings) int64 { return max(2*int64(s.GetRenewMs()), 1000) * 1e6 }
+
+func (g Group) absenceLimit() text.Millis { return text.Millis(g.Meta.Settings.GetServerAbsenceMs()) }
+
+// Explain returns why a server has no vote or is losing it, as a marker of package text, or "".
+func (g Group) Explain(n *logv1.Node) string {
+	switch {
+	case n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED, !stays(n), keepsVote(n):
+		return ""
+	case n.Server == voter:
+		return text.VoteEnding.With(n.Name)
+	case n.Demoted:
+		return text.NoVoteDemoted.With(n.Name)
+	case AwaitsStart(n):
+		return text.NoVoteNotStarted.With(n.Name)
+	case n.Absence != nil:
+		return text.NoVoteAbsent.With(n.Name)
+	case n.Standby && g.open() == 0:
+		return text.NoVoteStandby.With(n.Name, g.absenceLimit())
+	case n.Standby && g.count(shallVote)+min(g.open(), g.count(isSpare)) < usualVoters && len(g.Meta.Voters) == 1:
+		return text.NoVoteSecond.With(n.Name)
+	}
+	return text.NoVoteCopying.With(n.Name)
+}
+
+func refusal(t *text.Template, args ...any) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
+}

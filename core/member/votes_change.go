@@ -1,0 +1,102 @@
+package member
+
+import (
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// Place is the place of a server in the Raft configuration.
+type Place uint8
+
+// The places that a change can give a server.
+const (
+	Learner Place = iota + 1
+	Voter
+	Outside
+)
+
+// Leader is what only the leader has observed.
+type Leader struct {
+	ID uint64
+	// Now is the logged time.
+	Now uint64
+	// HasCaughtUp reports whether a learner responds, and has nearly all of the log.
+	HasCaughtUp func(id uint64) bool
+	// HasQuorumWithout reports whether most other voters respond, and have the entry at an index.
+	HasQuorumWithout func(id, index uint64) bool
+	// IsSilent reports whether a server has not responded to this leader for some time.
+	IsSilent func(id uint64) bool
+}
+
+// Next returns the next change of the Raft configuration, or id 0. A leaving voter goes before
+// its replacement votes, and a demoted voter after it.
+func (g Group) Next(l Leader) (id uint64, to Place) {
+	for _, step := range []struct {
+		to    Place
+		isDue func(Group, Leader, *logv1.Node) bool
+	}{{Outside, Group.isRemovalDue}, {Learner, Group.isJoinDue}, {Voter, Group.isPromotionDue}, {Learner, Group.isDemotionDue}} {
+		for _, n := range g.Servers {
+			if step.isDue(g, l, n) {
+				return n.Id, step.to
+			}
+		}
+	}
+	return 0, 0
+}
+
+// isRemovalDue is also true for a server that is not in the configuration yet. The removal deletes it
+// from the state, and undoes a pending entry that adds it.
+func (Group) isRemovalDue(l Leader, n *logv1.Node) bool {
+	return !stays(n) && l.HasQuorumWithout(n.Id, n.Revision)
+}
+
+func (g Group) isJoinDue(_ Leader, n *logv1.Node) bool {
+	return n.Server == joining && !AwaitsStart(n) && !slices.Contains(g.Meta.Voters, n.Id) && !slices.Contains(g.Meta.Learners, n.Id)
+}
+
+func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
+	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) {
+		return false
+	}
+	if !n.Standby || len(g.Meta.Voters) > 1 || !slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) }) {
+		return true
+	}
+	// Two voters stop when either is lost, so a third must be ready.
+	return slices.ContainsFunc(g.without(n.Id).Servers, func(s *logv1.Node) bool {
+		return g.mayGainVote(s) && l.HasCaughtUp(s.Id) && (!s.Standby || g.open() > 1)
+	})
+}
+
+func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
+	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) && !mutant.On("DemotionIgnoresQuorum") {
+		return false
+	}
+	return n.Demoted || l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) })
+}
+
+func (g Group) mayGainVote(n *logv1.Node) bool {
+	return n.Server == learner && !n.Demoted && (!n.Standby || g.open() > 0)
+}
+
+func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
+	if mutant.On("VoterReplacedEarly") {
+		now += uint64(g.absenceLimit()) * 1e6 / 2
+	}
+	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*1e6
+	return n.Server == voter && (n.Demoted || isOverdue && g.count(standsBy) > 0) && g.without(n.Id).count(keepsVote) > 0
+}
+
+// Allows reports whether a committed change, proposed at a logged time, may still be applied. The
+// leader has decided without the entries that were uncommitted then, such as a user's demotion.
+func (g Group) Allows(id uint64, to Place, now uint64) bool {
+	i := slices.IndexFunc(g.Servers, func(n *logv1.Node) bool { return n.Id == id })
+	switch {
+	case to == Voter:
+		return i >= 0 && g.mayGainVote(g.Servers[i])
+	case to == Learner && slices.Contains(g.Meta.Voters, id):
+		return i >= 0 && g.mayLoseVote(g.Servers[i], now)
+	}
+	return true
+}

@@ -1,0 +1,189 @@
+package network
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// MaxAttachments limits how many attachments a VM can accumulate through updates.
+const MaxAttachments = 32
+
+// Networks returns the network with a name, or nil.
+type Networks func(name string) *logv1.ClusterNetwork
+
+// Attach returns an attachment for each interface in the VM's spec, followed by the others that the VM has.
+// Existing ones are reused where possible. Interfaces with a fixed address choose first.
+//
+// An attachment is the MAC address and the IP addresses of one interface. Attachments belong to the VM, not to
+// an instance, so they survive restarts, stops and moves. They also survive an update that removes the
+// interface: the running guest may still use it, and a rollback needs it again. They are released with the
+// VM's record, when no instance can be running.
+func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *logv1.Error) {
+	want, unused := vm.Spec.GetNetworks(), slices.Clone(vm.Attachments)
+	list := make([]*logv1.Attachment, len(want))
+	for _, turn := range []fixedPart{fixedAddress, fixedMAC, fixedNothing} {
+		for i, w := range want {
+			if fixedPartOf(w) != turn {
+				continue
+			}
+			var err *logv1.Error
+			if j := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, w) }); j >= 0 {
+				list[i], unused = logv1.Clone(unused[j]), slices.Delete(unused, j, j+1)
+			} else if list[i], err = x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks); err != nil {
+				return nil, err
+			}
+			list[i].FixedAddress, list[i].FixedMac = w.Address != "", w.Mac != ""
+		}
+	}
+	if list = append(list, unused...); len(list) > MaxAttachments {
+		return nil, errState("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
+	}
+	return list, x.attachService(vm, list, networks)
+}
+
+// fixedPart is the scarcest part of an attachment that an interface chooses itself.
+type fixedPart int
+
+const (
+	fixedAddress fixedPart = iota
+	fixedMAC
+	fixedNothing
+)
+
+func fixedPartOf(w *logv1.Interface) fixedPart {
+	switch {
+	case w.Address != "":
+		return fixedAddress
+	case w.Mac != "":
+		return fixedMAC
+	}
+	return fixedNothing
+}
+
+// matches reports whether the existing attachment a can be reused for the interface w.
+func matches(a *logv1.Attachment, w *logv1.Interface) bool {
+	return a.Network == w.GetNetwork() &&
+		(w.Address == "" && !a.FixedAddress || w.Address != "" && (w.Address == a.Address || mutant.On("OldAddressIsKept"))) &&
+		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
+}
+
+func interfaceField(i int) string { return fmt.Sprintf("spec.networks[%d]", i) }
+
+// newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the
+// index may not contain yet, and nil for those that are not chosen yet.
+func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, networks Networks) (*logv1.Attachment, *logv1.Error) {
+	w := vm.Spec.Networks[i]
+	a := &logv1.Attachment{Network: w.GetNetwork(), Mac: strings.ToLower(w.Mac)}
+	isTaken := func(mac string) bool {
+		_, taken := x.macs.Get(mac)
+		return taken || slices.ContainsFunc(own, func(o *logv1.Attachment) bool { return o.GetMac() == mac })
+	}
+	if isTaken(a.Mac) && a.Mac != "" {
+		owner, _ := x.macs.Get(a.Mac)
+		return nil, errState(interfaceField(i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
+	}
+	for try := 0; a.Mac == "" || isTaken(a.Mac); try++ {
+		a.Mac = deriveMAC(vm.Uid, i, try)
+	}
+	n := networks(a.Network)
+	switch {
+	case n == nil:
+		return nil, errState(interfaceField(i)+".network", text.SpecNetworkNotFound, a.Network)
+	case n.Spec.Cidr == "" && w.Address != "":
+		return nil, errState(interfaceField(i)+".address", text.NetworkWithoutRange, a.Network)
+	case n.Spec.Cidr == "":
+		return a, nil
+	case n.Spec.Cidr6 != "":
+		a.Address6 = guestAddress6(n.Spec.Cidr6, a.Mac)
+	}
+	number, err := x.chooseAddress(vm, i, own, n)
+	a.Address = addressOf(number).String()
+	return a, err
+}
+
+// chooseAddress returns the IPv4 address of the VM's interface i in the network n.
+func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *logv1.ClusterNetwork) (uint32, *logv1.Error) {
+	var mine []uint32
+	for _, o := range own {
+		if o.GetAddress() != "" {
+			mine = append(mine, numberOf(o.Address))
+		}
+	}
+	p, fixed, field := poolOf(n.Spec), vm.Spec.Networks[i].Address, interfaceField(i)+".address"
+	if fixed == "" {
+		if number, ok := x.lowestFree(p, mine); ok {
+			return number, nil
+		}
+		return 0, errFull(n)
+	}
+	number := numberOf(fixed)
+	switch owner, taken := x.owners.Get(number); {
+	case number == p.gateway:
+		return 0, errInvalid(field, text.AddressIsGateway, fixed, n.Name)
+	case !p.has(number):
+		return 0, errInvalid(field, text.AddressOutside, fixed, n.Name, n.Spec.Cidr)
+	case taken || slices.Contains(mine, number):
+		return 0, errState(field, text.AddressInUse, fixed, describeOwner(owner, vm))
+	}
+	return number, nil
+}
+
+// describeOwner names the owner of an address, for an error about vm.
+func describeOwner(o Owner, vm *logv1.VM) string {
+	switch {
+	case o.Floating:
+		return text.AFloatingAddress.With()
+	case o.Service != "":
+		return text.TheService.With(o.Service)
+	case o.Node != 0:
+		return text.AHost.With()
+	case o.VM == "" || o.VM == vm.Name:
+		return text.OwnInterface.With()
+	}
+	return text.TheVM.With(o.VM)
+}
+
+// deriveMAC returns a unicast, locally administered address, which can't collide with real hardware.
+func deriveMAC(uid string, i, try int) string {
+	h := hashOf(uid, i, try)
+	return fmt.Sprintf("02:%02x:%02x:%02x:%02x:%02x", h[0], h[1], h[2], h[3], h[4])
+}
+
+// InterfaceConfigs returns the configuration of each interface in a VM's spec, for its host.
+func InterfaceConfigs(vm *logv1.VM, networks Networks) (list []*logv1.InterfaceConfig) {
+	for i := range vm.Spec.GetNetworks() {
+		a := vm.Attachments[i]
+		spec := networks(a.Network).GetSpec()
+		c := &logv1.InterfaceConfig{Mac: a.Mac, Network: a.Network, Bridge: spec.GetBridge(), Dns: spec.GetDns(), Internal: spec.GetInternal()}
+		if list = append(list, c); a.Address == "" {
+			continue
+		}
+		bits := netip.MustParsePrefix(spec.Cidr).Bits()
+		c.Address, c.Gateway = fmt.Sprintf("%s/%d", a.Address, bits), spec.Gateway
+		if IsRouted(a) {
+			c.Address6, c.Dns = a.Address6+"/64", []string{spec.Gateway}
+		} else {
+			c.BridgeAddress = fmt.Sprintf("%s/%d", spec.Gateway, bits)
+		}
+	}
+	return list
+}
+
+func errFull(n *logv1.ClusterNetwork) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NetworkFull, n.Name, poolOf(n.Spec).size())
+}
+
+// errState returns an error about a request that another state could accept. The field may be empty.
+func errState(field string, t *text.Template, args ...any) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, field, t, args...)
+}
+
+func errInvalid(field string, t *text.Template, args ...any) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
+}

@@ -1,0 +1,173 @@
+package network
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// A rank orders hosts as holders of an address, worst first.
+type rank int
+
+const (
+	unfit        rank = iota
+	unresponsive      // keeps an address that no other host can take, and gets none
+	shuttingDown
+	drained
+	ready
+)
+
+// standing returns the rank of a node for the addresses in its subnets. The node may be nil.
+func standing(n *logv1.Node) rank {
+	switch h := n.GetHost(); {
+	case h.GetNetwork().GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT || n.Lost:
+		return unfit
+	case h.Suspect && !mutant.On("SuspectKeepsAddress") || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
+		return unresponsive
+	case h.Shutdown != nil:
+		return shuttingDown
+	case n.Drain != nil:
+		return drained
+	}
+	return ready
+}
+
+func rankOf(n *logv1.Node, a netip.Addr) rank {
+	r := standing(n)
+	if r == unfit {
+		return unfit
+	}
+	if _, ok := hostSubnetOf(n, a); !ok || hasAddress(n, a) {
+		return unfit
+	}
+	return r
+}
+
+// AffectsHolders reports whether the result of Place can depend on the change of a record. Either version may be nil.
+// Nearly every entry of the log stores a node, so reports are compared by their pointers.
+func AffectsHolders(old, now proto.Message) bool {
+	was, _ := old.(*logv1.Node)
+	is, _ := now.(*logv1.Node)
+	return standing(was) != standing(is) || was.GetHost().GetNetwork() != is.GetHost().GetNetwork()
+}
+
+// HolderChange is a new version of an address, and the event that describes it.
+type HolderChange struct {
+	Address *logv1.FloatingAddress
+	// Type, Node and Message are those of the event.
+	Type, Node, Message string
+}
+
+// Place returns the changes that the hosts' probes and ranks call for. The addresses of s are updated in place,
+// without modifying their records.
+func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange) {
+	for i := range s.Addresses {
+		for _, decide := range []func(*logv1.FloatingAddress) (HolderChange, bool){s.recordProbe, s.move} {
+			if c, ok := decide(s.Addresses[i]); ok {
+				if c.Address.NodeId != s.Addresses[i].NodeId {
+					c.Address.MoveTime, c.Address.PreviousNodeId = now, 0
+					if old := s.Addresses[i]; old.Verified && standing(s.Node(old.NodeId)) > unresponsive {
+						c.Address.PreviousNodeId = old.NodeId
+					}
+				}
+				s.Addresses[i], changes = c.Address, append(changes, c)
+			}
+		}
+	}
+	return changes
+}
+
+// FloatingReportOf returns what the host of an address has reported about it, or nil. The host may be nil.
+func FloatingReportOf(f *logv1.FloatingAddress, host *logv1.Node) *logv1.FloatingReport {
+	reports := host.GetHost().GetNetwork().GetFloating()
+	if i := slices.IndexFunc(reports, func(r *logv1.FloatingReport) bool { return r.Uid == f.Uid }); i >= 0 {
+		return reports[i]
+	}
+	return nil
+}
+
+// IsHeld reports whether the host of an address responds, and has reported that it answers at the address.
+func IsHeld(f *logv1.FloatingAddress, host *logv1.Node) bool {
+	return f.Verified && standing(host) > unresponsive && FloatingReportOf(f, host).GetHeld()
+}
+
+// WhyNotHeld returns a marker of package text for an address that is neither held nor in use.
+func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
+	switch detail := host.GetHost().GetNetwork().GetDetail(); {
+	case host == nil:
+		return text.FloatingUnassigned.With(f.Address)
+	case standing(host) <= unresponsive:
+		return text.FloatingHostSilent.With(host.Name)
+	case strings.Contains(detail, f.Address+":"):
+		return text.FloatingFailed.With(host.Name, detail)
+	case !f.Verified:
+		return text.FloatingProbed.With(host.Name)
+	}
+	return text.FloatingNotReported.With(host.Name)
+}
+
+func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool) {
+	host := s.Node(f.NodeId)
+	r := FloatingReportOf(f, host)
+	if f.Verified || r == nil {
+		return HolderChange{}, false
+	}
+	f = logv1.Clone(f)
+	if r.UsedBy != "" {
+		f.UsedBy, f.NodeId = r.UsedBy, 0
+		return HolderChange{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+	}
+	f.Verified = true
+	return HolderChange{f, "AddressVerified", host.Name, text.FloatingVerified.With(f.Address)}, true
+}
+
+func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
+	a, old := netip.MustParseAddr(f.Address), s.Node(f.NodeId)
+	has := rankOf(old, a)
+	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
+	if f.UsedBy != "" || has == ready || has > unfit && f.Verified && s.IsHeldBack(old) {
+		return HolderChange{}, false
+	}
+	best := s.bestHost(a, max(has, unresponsive))
+	if best == nil {
+		for _, n := range s.nodesNear(a) { // the owner may have been off during the probe
+			if standing(n) == ready && hasAddress(n, a) {
+				f = logv1.Clone(f)
+				f.UsedBy, f.NodeId = n.Name, 0
+				return HolderChange{f, "AddressInUse", n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+			}
+		}
+	}
+	if best == nil && (has > unfit || f.NodeId == 0) {
+		return HolderChange{}, false
+	}
+	f = logv1.Clone(f)
+	if f.NodeId = best.GetId(); best == nil {
+		return HolderChange{f, "AddressUnassigned", old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
+	}
+	return HolderChange{f, "AddressAssigned", best.Name, text.FloatingAssigned.With(f.Address, best.Name)}, true
+}
+
+// bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that
+// reaches most others, and then the one with the fewest addresses.
+func (s FloatingSite) bestHost(a netip.Addr, above rank) (best *logv1.Node) {
+	holds := map[uint64]int{}
+	for _, f := range s.Addresses {
+		holds[f.NodeId]++
+	}
+	misses := func(n *logv1.Node) int { return len(n.Host.Network.UnreachablePeers) }
+	for _, n := range s.nodesNear(a) {
+		if r := rankOf(n, a); r > above || r == above && best != nil && cmp.Or(misses(n)-misses(best), holds[n.Id]-holds[best.Id]) < 0 {
+			best, above = n, r
+		}
+	}
+	return best
+}

@@ -1,0 +1,79 @@
+package network
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/sorted"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// FloatingIndex finds the nodes that matter for an address. The zero value is empty.
+type FloatingIndex struct {
+	nodes sorted.Map[string, uint64] // by keysOf
+}
+
+// Copy returns an independent copy in constant time.
+func (x *FloatingIndex) Copy() FloatingIndex { return FloatingIndex{*x.nodes.Copy()} }
+
+// String returns all entries, for comparisons in tests.
+func (x *FloatingIndex) String() string { return fmt.Sprint(x.nodes.Keys()) }
+
+// Update replaces the entries of the record old with those of now. Either may be nil.
+func (x *FloatingIndex) Update(old, now *logv1.Node) {
+	if standing(old) == standing(now) && HaveSameAddresses(old, now) {
+		return
+	}
+	for _, key := range floatingKeys(old) {
+		x.nodes.Delete(key)
+	}
+	for _, key := range floatingKeys(now) {
+		x.nodes.Set(key, now.Id)
+	}
+}
+
+// floatingKeys returns a key for each address and each subnet of a node. The best holders of a subnet come first.
+func floatingKeys(n *logv1.Node) (keys []string) {
+	if n == nil {
+		return nil
+	}
+	keys = append(keys, fmt.Sprintf("%s %020d", HostOf(n.Address), n.Id))
+	for _, own := range MachineAddresses(n) {
+		p, _ := netip.ParsePrefix(own)
+		keys = append(keys, fmt.Sprintf("%s %020d", p.Addr(), n.Id),
+			fmt.Sprintf("%s %d %010d %020d", p.Masked(), ready-standing(n), len(n.Host.GetNetwork().GetUnreachablePeers()), n.Id))
+	}
+	return keys
+}
+
+// near returns the nodes that have an address, and the best others of each subnet that contains it, by ascending id.
+// One of them holds no address, if there is such a host.
+func (x *FloatingIndex) near(a netip.Addr) (ids []uint64) {
+	add := func(prefix string, limit int) {
+		x.nodes.Ascend(prefix, func(key string, id uint64) bool {
+			if limit--; limit < 0 || !strings.HasPrefix(key, prefix) {
+				return false
+			}
+			ids = append(ids, id)
+			return true
+		})
+	}
+	add(a.String()+" ", x.nodes.Len())
+	owners := len(ids)
+	for bits := range a.BitLen() + 1 {
+		add(netip.PrefixFrom(a, bits).Masked().String()+" ", owners+record.CurrentLimits().FloatingAddresses+1)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// nodesNear returns the records for Index.near.
+func (s FloatingSite) nodesNear(a netip.Addr) (nodes []*logv1.Node) {
+	for _, id := range s.Index.near(a) {
+		nodes = append(nodes, s.Node(id))
+	}
+	return nodes
+}

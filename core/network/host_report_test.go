@@ -1,0 +1,43 @@
+package network
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestReportOfAHostIsBounded(t *testing.T) {
+	key := bytes.Repeat([]byte{1}, keyBytes)
+	owner := &logv1.Node{Id: 1, Host: &logv1.HostState{Network: &logv1.HostNetwork{PublicKey: key}}}
+	host := &logv1.Node{Id: 2, Host: &logv1.HostState{}}
+	site := Site{Owners: &Index{}}
+	site.Owners.UpdateNetwork(nil, &logv1.ClusterNetwork{Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16"}})
+	site.Owners.UpdateNode(nil, owner)
+	report := &logv1.HostNetwork{
+		Mode: 9, Detail: "\x1b[2J" + strings.Repeat("ä", 1000), PublicKey: key,
+		Addresses: []string{"web", "10.0.0.2/24", "10.210.0.5/32", "::ffff:10.210.0.5/128", "169.254.169.254/32", Prefix6("").String()},
+		Routes:    slices.Repeat([]string{"10.0.0.0/24"}, 1000), UnreachablePeers: []uint64{3, 2, 0, 1, 3},
+		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Program: "a\nb", Node: "other"}},
+	}
+	want := &logv1.HostNetwork{
+		Mode: logv1.NetworkMode_NETWORK_MODE_NONE, Detail: "[2J" + strings.Repeat("ä", 148), Addresses: []string{"10.0.0.2/24"},
+		Routes: report.Routes[:maxRoutes], UnreachablePeers: []uint64{1, 3},
+		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Protocol: logv1.Protocol_PROTOCOL_TCP, Program: "ab"}},
+	}
+	for _, r := range []*logv1.HostNetwork{report, want} { // the leader cleans a report, and Apply does so again
+		if got := CleanReport(host, r, site); !proto.Equal(got, want) {
+			t.Errorf("got %v\nwant %v", got, want)
+		}
+	}
+	if CleanReport(owner, report, site).PublicKey == nil {
+		t.Error("the owner has lost its key")
+	}
+	if site.Owners.UpdateNode(owner, &logv1.Node{Id: 1, Host: owner.Host, Lost: true}); CleanReport(host, report, site).PublicKey == nil {
+		t.Error("the key of a lost node is not free")
+	}
+}

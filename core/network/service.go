@@ -1,0 +1,81 @@
+package network
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file makes the cluster's decisions about replicas: the VMs that have one VMSpec.service.
+//
+//	host's report ──► Observe ──► VMStatus.replica ──► StateOf ──► the table of all hosts
+//
+// Package ipam gives a service its addresses, and package netplan chooses the replicas that get connections. A host
+// withdraws a replica before it stops the guest: see vmm/service.go.
+//
+// The package does no I/O.
+
+const (
+	down      = logv1.ReplicaState_REPLICA_STATE_DOWN
+	withdrawn = logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+	starting  = logv1.ReplicaState_REPLICA_STATE_STARTING
+	unchecked = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	portless  = logv1.ReplicaState_REPLICA_STATE_PORTLESS
+	serving   = logv1.ReplicaState_REPLICA_STATE_SERVING
+)
+
+// ObserveReplica returns VMStatus.replica after a report. A restarted daemon and the target of a live move have not checked
+// the guest yet, so the earlier result stays until they have one. After a restore of the cluster, the attempts may
+// begin again, but with another generation of the spec.
+func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaState {
+	if (o.Replica == starting || o.Replica == unchecked) && o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration() {
+		return max(o.Replica, old.GetReplica())
+	}
+	return o.Replica
+}
+
+// ReplicaStateOf returns the state by which hosts treat a VM, which may be nil.
+func ReplicaStateOf(vm *logv1.VM) logv1.ReplicaState {
+	switch st := vm.GetStatus(); {
+	case vm.GetSpec().GetService() == "":
+		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
+	case !vm.Run || record.HasFinished(vm) || vm.Placement == nil || vm.Placement.Held || st.GetPhase() == logv1.Phase_PHASE_FAILED:
+		return down
+	case st.GetReplica() < down || st.Replica > serving || st.Phase == logv1.Phase_PHASE_PENDING:
+		return starting
+	default:
+		return st.Replica
+	}
+}
+
+// IsWithdrawn reports whether a host with the VM's current row leads no new connection to the VM.
+func IsWithdrawn(vm *logv1.VM) bool { return ReplicaStateOf(vm) <= withdrawn }
+
+// InService reports whether a VM is a healthy replica for which no stop or restart is ordered. The result considers
+// the VM's host only for a VM from State.Shown.
+func InService(vm *logv1.VM) bool {
+	if ReplicaStateOf(vm) < portless {
+		return false
+	}
+	st, mark := vm.Status, vm.RestartMark
+	restarts := vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration ||
+		mark.GetIncarnation() == vm.Placement.Incarnation.GetIndex() && (st.Attempt <= mark.GetAttempt() || st.AssignmentRevision < mark.GetRevision())
+	leaves := vm.Placement.Leaving || record.IsMigrating(vm) && vm.Migration.Offline
+	return !restarts && !leaves && !vm.Paused && st.Phase != logv1.Phase_PHASE_UNREACHABLE
+}
+
+// CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
+// their connections. lowestPort is the lowest port that the caller may publish.
+func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*logv1.VMSpec) bool) *logv1.Error {
+	isPrivileged := func(i *logv1.Interface) bool {
+		return slices.ContainsFunc(i.Ports, func(p *logv1.PortForward) bool { return p.HostPort < lowestPort })
+	}
+	for _, r := range replicas {
+		if reachesHost(r.Spec) || slices.ContainsFunc(r.Spec.Networks, isPrivileged) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, r.Spec.Service, r.Name, lowestPort)
+		}
+	}
+	return nil
+}

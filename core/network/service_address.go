@@ -1,0 +1,101 @@
+package network
+
+import (
+	"encoding/binary"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// A service has no record. Each replica stores the service's addresses in its attachments, so they are released with the
+// last replica.
+
+// serviceAddress is the address of a service in one network, and the number of attachments that have it.
+type serviceAddress struct {
+	number uint32
+	users  int
+}
+
+// Replicas returns the sorted names of the VMs of a service.
+func (x *Index) Replicas(service string) (names []string) {
+	x.replicas.Ascend(service+" ", func(key string, _ struct{}) bool {
+		name, found := strings.CutPrefix(key, service+" ")
+		if found {
+			names = append(names, name)
+		}
+		return found
+	})
+	return names
+}
+
+// StandIns returns the sorted names of the VMs that drains have created.
+func (x *Index) StandIns() []string { return x.standIns.Keys() }
+
+// countReplica adds a VM, which may be nil, to its service, or removes it.
+func (x *Index) countReplica(vm *logv1.VM, delta int) {
+	if vm.GetStandInFor() != "" {
+		if x.standIns.Delete(vm.Name); delta > 0 {
+			x.standIns.Set(vm.Name, struct{}{})
+		}
+	}
+	service := vm.GetSpec().GetService()
+	if service == "" {
+		return
+	}
+	if x.replicas.Delete(service + " " + vm.Name); delta > 0 {
+		x.replicas.Set(service+" "+vm.Name, struct{}{})
+	}
+	for _, a := range vm.Attachments {
+		if a.ServiceAddress == "" {
+			continue
+		}
+		key, number := service+" "+a.Network, numberOf(a.ServiceAddress)
+		old, _ := x.services.Delete(key)
+		if old.users == 0 {
+			x.take(number, Owner{Service: service})
+		}
+		if users := old.users + delta; users > 0 {
+			x.services.Set(key, serviceAddress{number, users})
+		} else {
+			x.release(number)
+		}
+	}
+}
+
+// attachService replaces the VM's new attachments with copies that have the addresses of its service.
+func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks Networks) *logv1.Error {
+	var own []uint32
+	for _, a := range list {
+		own = append(own, numberOf(a.Address))
+	}
+	for i := range list {
+		a, service := logv1.Clone(list[i]), vm.Spec.GetService()
+		list[i], a.ServiceAddress, a.ServiceAddress6 = a, "", ""
+		if service == "" || !IsRouted(a) || i >= len(vm.Spec.Networks) {
+			continue
+		}
+		n := networks(a.Network)
+		s, found := x.services.Get(service + " " + a.Network)
+		if !found || mutant.On("ServiceAddressChanges") {
+			s.number, found = x.freeForService(poolOf(n.Spec), service, own)
+		}
+		if !found {
+			return errFull(n)
+		}
+		a.ServiceAddress = addressOf(s.number).String()
+		a.ServiceAddress6 = HostAddress6(n.Spec, a.ServiceAddress)
+	}
+	return nil
+}
+
+// freeForService searches from an address that depends on the service's name, above those of VMs and below those of hosts. A
+// service that had no replica for a while therefore gets its address again, unless another has taken it.
+func (x *Index) freeForService(p pool, service string, except []uint32) (uint32, bool) {
+	hash, upper := hashOf(service), p
+	upper.first += p.size()/2 + binary.BigEndian.Uint32(hash[:])%(p.size()/3+1)
+	if number, ok := x.lowestFree(upper, except); ok {
+		return number, true
+	}
+	return x.lowestFree(p, except)
+}

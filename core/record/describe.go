@@ -1,0 +1,240 @@
+package record
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file turns records of the state into the clauses of events, refusals and explanations. Most
+// results are markers of package text.
+
+// FirstLine returns a message up to its first line break.
+func FirstLine(text string) string {
+	line, _, _ := strings.Cut(text, "\n")
+	return line
+}
+
+// CrashLoops is the number of failures without a stable run in between that counts as a crash loop.
+const CrashLoops = 3
+
+// DescribeRestart returns the failure after which a VM was restarted, or "".
+func DescribeRestart(vm *logv1.VM) string {
+	f, st := vm.GetStatus().GetLastFailure(), vm.GetStatus()
+	if f == nil || st.GetAttempt() <= f.Attempt || !vm.Run || vm.Paused {
+		return ""
+	}
+	why := f.Reason + ": " + FirstLine(f.Message)
+	if f.Reason == "Unhealthy" {
+		why = FirstLine(f.Message)
+	}
+	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
+}
+
+// DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
+func DescribeStop(st *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
+	switch p, isKeptStopped := vm.Placement, vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED; {
+	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
+		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
+		st.Message = text.LeavesDrained.With(p.Node)
+		if movesOffline || p.UnlessRun || p.Evacuated {
+			st.Message = text.Leaves.With(p.Node)
+		}
+	case isStoppedForMove && st.Phase == logv1.Phase_PHASE_STOPPING:
+		st.Reason, st.Message = "Moving", text.Leaves.With(p.Node)
+	case isKeptStopped && p.Held:
+		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(p.Node)
+	case isKeptStopped && st.Reason == "Stopped" && isStoppedForMove:
+		st.Message = text.Leaves.With(p.Node)
+	case isKeptStopped && st.Reason == "Stopped" && awaitsDisks:
+		st.Message = text.StoppedForDisks.With(vm.Name)
+	}
+}
+
+// DescribeCrashLoop returns a message with advice if the VM is in a crash loop, or "".
+func DescribeCrashLoop(vm *logv1.VM) string {
+	st := vm.GetStatus()
+	if st.GetFailures() < CrashLoops || !vm.Run {
+		return ""
+	}
+	return text.InCrashLoop.With(st.GetFailures(), DescribeLastEnd(st), vm.Name)
+}
+
+// DescribeLastEnd returns how a VM ended last, as a clause that follows "it ended". A VM that has never run,
+// because its build failed or a port was in use, has no exit code.
+func DescribeLastEnd(st *logv1.VMStatus) string {
+	reason := st.GetLastFailure().GetReason()
+	if st.GetPhase() == logv1.Phase_PHASE_FAILED {
+		reason = st.GetReason()
+	}
+	if st.GetExitCode() == 0 && reason != "" {
+		return text.Sentence(text.BySignal.With(reason))
+	}
+	return text.Sentence(text.WithExitCode.With(st.GetExitCode()))
+}
+
+// DescribeEarlierHost returns where else a VM was tried before it was placed on its host; "" if nowhere.
+func DescribeEarlierHost(vm *logv1.VM) string {
+	for _, f := range slices.Backward(vm.StartFailures) {
+		if f.NodeId != vm.GetPlacement().GetNodeId() {
+			return text.DidNotStartBefore.With(f.Node, f.Message)
+		}
+	}
+	return ""
+}
+
+// DescribeHostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
+// the VM has failed by itself since.
+func DescribeHostLoss(vm *logv1.VM) string {
+	l, f := vm.HostLoss, vm.GetStatus().GetLastFailure()
+	if l == nil || !vm.Run || f != nil && f.Time.AsTime().After(l.Time.AsTime()) {
+		return ""
+	}
+	when := ""
+	if l.Time != nil {
+		when = " " + text.At.With(l.Time.AsTime().Format("2006-01-02 15:04:05 UTC"))
+	}
+	if l.Node == vm.GetPlacement().GetNode() {
+		return text.HostReturnedRestarted.With(when)
+	}
+	return text.EarlierHostLost.With(l.Node, when)
+}
+
+// DescribeToken returns the message of an event about a token.
+func DescribeToken(t *logv1.Token) string {
+	switch {
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_API:
+		return text.TokenForAPI.With(t.Id, t.Name, DescribeRole(t.Role))
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_USER:
+		return text.TokenForUser.With(t.Id, t.Name, DescribeRole(t.Role))
+	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
+		return text.TokenForNode.With(t.Id, "auto")
+	}
+	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
+}
+
+// DescribeRole returns the name of a role, such as "admin".
+func DescribeRole(r logv1.Role) string {
+	return strings.ToLower(strings.TrimPrefix(r.String(), "ROLE_"))
+}
+
+// DescribeMigration describes the kind and the hosts of a move.
+func DescribeMigration(vm *logv1.VM) string {
+	m := vm.Migration
+	if m.GetOffline() {
+		return text.OfflineFrom.With(m.From)
+	}
+	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
+}
+
+// WhyLeft returns the reason for which a VM leaves its host.
+func WhyLeft(vm *logv1.VM) string {
+	switch {
+	case vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING, vm.Placement.GetEvacuated():
+		return text.ToStartElsewhere.With()
+	case vm.Placement.GetUnlessRun():
+		return text.WhereItDidNotStart.With()
+	}
+	return text.WhichIsDrained.With()
+}
+
+// DescribeSilence returns since when a host does not respond, with a leading space, or "".
+func DescribeSilence(n *logv1.Node) string {
+	switch t := n.Host.GetSilentSince(); {
+	case n.Host.GetLapsed():
+		return " " + text.WithValidLease.With()
+	case n.Host.GetSilentEarlier():
+		return " " + text.SinceOrEarlier.With(DescribeTime(t))
+	case t != nil:
+		return " " + text.SinceTime.With(DescribeTime(t))
+	}
+	return " lately"
+}
+
+// DescribeTime returns a time in UTC, to the second.
+func DescribeTime(t *timestamppb.Timestamp) string {
+	return t.AsTime().Format("2006-01-02 15:04:05 UTC")
+}
+
+// DescribePhase returns the name of a phase in lower case.
+func DescribePhase(p logv1.Phase) string {
+	return strings.ToLower(strings.TrimPrefix(p.String(), "PHASE_"))
+}
+
+// DescribeHosts names up to three hosts, or two and the number of the others.
+func DescribeHosts(names []string) string {
+	switch n := len(names); {
+	case n == 1:
+		return names[0]
+	case n <= 3:
+		return text.EachOf.With(strings.Join(names[:n-1], ", "), names[n-1])
+	default:
+		return text.EachOfMore.With(names[0], names[1], n-2)
+	}
+}
+
+// DescribeNames lists up to five names, and counts the rest.
+func DescribeNames(names []string) string {
+	const most = 5
+	if len(names) > most {
+		return text.AndMore.With(strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}
+
+// DescribeSettling returns when the VMs of the generation before a restore start, and how to start them
+// sooner; "" in a settled cluster.
+func DescribeSettling(m *logv1.Meta) string {
+	if !m.GetUnsettled() {
+		return ""
+	}
+	why := text.OldVMsStartLater.With()
+	if m.SettlesAbout != 0 {
+		why += ", " + text.AboutTime.With(DescribeTime(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
+	}
+	if len(m.UncontainedHosts) > 0 {
+		why = text.AndUncontainedReport.With(why)
+	}
+	if m.OldOff {
+		return text.OrWhenHostsReport.With(why)
+	}
+	return text.OrAfterConfirmOff.With(why)
+}
+
+// DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
+func DescribeMemory(vm *logv1.VM) string {
+	st, want := vm.GetStatus(), vm.GetSpec().GetMemoryMib()
+	boot, has := st.GetBootedMemoryMib(), st.GetMemoryMib()
+	if boot == 0 || boot == want && has == want {
+		return ""
+	}
+	why := text.MemoryAsStarted.With(boot)
+	if has != boot && has != 0 {
+		why = text.MemoryBallooned.With(has, boot)
+	}
+	switch {
+	case has != min(want, boot) && st.GetMemoryMessage() != "":
+		why += "; " + text.MemoryTargetBut.With(min(want, boot), FirstLine(st.GetMemoryMessage()))
+	case has != min(want, boot):
+		why += "; " + text.MemoryTargetPending.With(min(want, boot))
+	}
+	if want > boot {
+		why += "; " + text.MemoryAtNextStart.With(want)
+	}
+	return text.Sentence(why)
+}
+
+// DescribeVolumeUser names a VM that holds a volume, with the reason if its spec does not explain that.
+func DescribeVolumeUser(vm *logv1.VM, volumeUID string) string {
+	switch i := slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == volumeUID }); {
+	case vm.Deleting:
+		return text.TheVM.With(vm.Name) + ", " + text.StillDeletingClause.With()
+	case vm.Volumes[i].Leaving:
+		return text.TheVM.With(vm.Name) + ", " + text.EarlierSpecClause.With()
+	}
+	return text.TheVM.With(vm.Name)
+}

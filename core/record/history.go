@@ -1,0 +1,24 @@
+package record
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// NextHistory returns the earlier specs of a VM after the spec of old was replaced. The generation that a rollback
+// has restored leaves the list, and so do the oldest ones beyond limit. The generation that runs always stays,
+// because its secrets and files are in use, and because it decides who may change the VM.
+func NextHistory(history []*logv1.Generation, old *logv1.VM, restored uint32, limit int, now *timestamppb.Timestamp) []*logv1.Generation {
+	runs := func(g *logv1.Generation) bool {
+		return old.Placement != nil && !HasEnded(old) && g.SpecGeneration == old.Status.GetSpecGeneration()
+	}
+	history = slices.DeleteFunc(slices.Clone(history), func(g *logv1.Generation) bool { return g.SpecGeneration == restored && !runs(g) })
+	history = append(history, &logv1.Generation{
+		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: now, WrittenSpec: old.WrittenSpec,
+	})
+	oldest := history[max(0, len(history)-limit)].SpecGeneration
+	return slices.DeleteFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration < oldest && !runs(g) })
+}

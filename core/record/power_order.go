@@ -1,0 +1,19 @@
+package record
+
+import (
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// NewPowerOrder returns the options of the request with a revision, or nil if it has none. vm is the record
+// before the request, or nil for a new VM.
+func NewPowerOrder(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitClient bool) *logv1.PowerOrder {
+	if stopGraceMs == nil && !awaitClient {
+		return nil
+	}
+	o := &logv1.PowerOrder{Revision: revision, RunGeneration: vm.GetRunGeneration() + vm.GetPlacement().GetStarts(), AwaitClient: awaitClient}
+	if stopGraceMs != nil {
+		o.StopGraceMs = new(min(*stopGraceMs, vmspec.MaxGraceMs))
+	}
+	return o
+}

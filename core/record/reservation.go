@@ -1,0 +1,145 @@
+package record
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// This file computes what VMs and volumes reserve on their hosts, and keeps each host's sum.
+//
+// A VM reserves vCPUs, memory and ports while one of its instances may run:
+//
+//	allocated ──► stopped or finished ──► its host confirms the order to stop ──► deallocated
+//	    ▲                                                                              │
+//	    └───────────────── the servers admit the next start ◄──────────────────────────┘
+//
+// A deallocated VM keeps its host, disks, devices and addresses. Other VMs may use its volumes, but
+// can't delete or move them.
+
+// Reserve adds a placement to the sums of a host.
+func Reserve(node *logv1.Node, p *logv1.Placement) {
+	ReserveDisk(node, int64(p.DiskMib))
+	a := node.Host.Allocated
+	a.Vcpus, a.MemoryMib, node.Host.Instances = a.Vcpus+p.Vcpus, a.MemoryMib+p.MemoryMib, node.Host.Instances+1
+}
+
+// Release subtracts a placement from the sums of a host.
+func Release(node *logv1.Node, p *logv1.Placement) {
+	ReserveDisk(node, -int64(p.DiskMib))
+	a := node.Host.Allocated
+	a.Vcpus, a.MemoryMib, node.Host.Instances = a.Vcpus-p.Vcpus, a.MemoryMib-p.MemoryMib, node.Host.Instances-1
+}
+
+// ReserveDisk adds mib, which may be negative, to the reserved disk space of a host.
+func ReserveDisk(node *logv1.Node, mib int64) {
+	if node.Host.Allocated == nil {
+		node.Host.Allocated = &logv1.Resources{}
+	}
+	node.Host.Allocated.DiskMib += uint64(mib)
+}
+
+// Deallocate releases the vCPUs, memory and ports of a VM that is placed on node. No instance of it may be able to run.
+func Deallocate(vm *logv1.VM, node *logv1.Node) {
+	Release(node, vm.Placement)
+	vm.Deallocated = true
+	TrimReservation(vm)
+	Reserve(node, vm.Placement)
+}
+
+// TrimReservation reduces the placement of a deallocated VM to what it keeps.
+func TrimReservation(vm *logv1.VM) {
+	p := vm.Placement
+	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = 0, 0, KeptDiskMiB(vm.Spec, p.DiskMib), nil
+}
+
+// KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The layer of a container
+// can't grow then, and the host's VMs share its image. A nearly full host takes no VMs, whatever is reserved.
+func KeptDiskMiB(spec *logv1.VMSpec, mib uint64) (kept uint64) {
+	image := spec.GetImage()
+	if image.GetProgram() == nil {
+		return mib
+	}
+	for _, d := range image.Disks {
+		if d.Name != bootspec.LayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
+			kept += d.SizeMib
+		}
+	}
+	return kept
+}
+
+// VolumeMiB returns the space that a volume reserves on each of its hosts. A nil volume reserves nothing.
+func VolumeMiB(v *logv1.ClusterVolume) uint64 { return CopyMiB(v, v.GetSpec().GetSizeMib()) }
+
+// CopyMiB returns the space that a file of a volume reserves, if the file has the given size.
+func CopyMiB(v *logv1.ClusterVolume, sizeMiB uint64) uint64 {
+	return SparseMiB(sizeMiB, v.GetOvercommitMilli())
+}
+
+// SparseMiB returns a size divided by an overcommit in thousandths, rounded up. An overcommit below 1 counts as 1.
+func SparseMiB(sizeMiB uint64, overcommitMilli uint32) uint64 {
+	factor := uint64(max(overcommitMilli, 1000))
+	return (sizeMiB*1000 + factor - 1) / factor
+}
+
+// BlocksVolume reports whether the VM other keeps vm from having a volume that other holds. A volume has one writer or several
+// readers among the VMs that are not deallocated. A volume in a live migration would leave a deallocated VM behind.
+func BlocksVolume(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
+	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating) && !mutant.On("VolumeSharedForWriting")
+}
+
+// Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.
+func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why []string) {
+	for _, o := range schedule.Obstacles(nil, h, need) {
+		if o.Kind == schedule.Ports || amounts[o.Kind] != nil {
+			why = append(why, o.Text())
+		}
+	}
+	if users := LargestUsers(h, need, placed); users != "" {
+		why = append(why, users)
+	}
+	return why
+}
+
+// amounts has how much of each countable resource a placement reserves.
+var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
+	schedule.CPU:    func(p *logv1.Placement) uint64 { return uint64(p.GetVcpus()) },
+	schedule.Memory: (*logv1.Placement).GetMemoryMib,
+	schedule.Disk:   (*logv1.Placement).GetDiskMib,
+}
+
+// LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
+func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM) string {
+	obstacles := schedule.Obstacles(nil, h, need)
+	i := slices.IndexFunc(obstacles, func(o schedule.Obstacle) bool { return amounts[o.Kind] != nil })
+	if i < 0 {
+		return ""
+	}
+	scarce, clause := obstacles[i].Kind, text.UsesMiB
+	if scarce == schedule.CPU {
+		clause = text.UsesCPUs
+	}
+	amount := func(vm *logv1.VM) uint64 {
+		if vm.Placement.GetNodeId() == h.ID {
+			return amounts[scarce](vm.Placement)
+		}
+		return amounts[scarce](vm.Migration.GetOther())
+	}
+	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
+	var users []string
+	for _, vm := range placed {
+		if amount(vm) > 0 {
+			users = append(users, clause.With(vm.Name, amount(vm)))
+		}
+	}
+	if users == nil {
+		return ""
+	}
+	return text.UsedBy.With(DescribeNames(users))
+}

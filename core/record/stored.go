@@ -1,0 +1,62 @@
+package record
+
+import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+
+// ShortenVM returns a VM in the form that is encoded. If both specs have the same source, only the written one keeps it.
+func ShortenVM(vm *logv1.VM) *logv1.VM {
+	if !hasSourceTwice(vm) {
+		return vm
+	}
+	vm = logv1.Shallow(vm)
+	vm.Spec = logv1.Shallow(vm.Spec)
+	vm.Spec.Source = nil
+	return vm
+}
+
+func hasSourceTwice(vm *logv1.VM) bool {
+	a, b := vm.GetWrittenSpec(), vm.GetSpec()
+	switch a.GetSource().(type) {
+	case *logv1.VMSpec_Image:
+		return logv1.Equal(a.GetImage(), b.GetImage())
+	case *logv1.VMSpec_Process:
+		return logv1.Equal(a.GetProcess(), b.GetProcess())
+	case *logv1.VMSpec_Nixos:
+		return logv1.Equal(a.GetNixos(), b.GetNixos())
+	case *logv1.VMSpec_Flake:
+		return logv1.Equal(a.GetFlake(), b.GetFlake())
+	}
+	return false // a container image is resolved
+}
+
+// ExpandVM undoes ShortenVM, and changes its argument.
+func ExpandVM(vm *logv1.VM) {
+	if vm.Spec != nil && vm.Spec.Source == nil {
+		vm.Spec.Source = vm.WrittenSpec.GetSource()
+	}
+}
+
+// NewAnswer returns the record that remembers the answer to a command. The VM of a create loses its
+// written spec, because a repeated request has that too. The rest is encoded, and so uses less memory.
+func NewAnswer(cmd *logv1.Command, resp *logv1.Response) *logv1.DedupeRecord {
+	sent := cmd.GetCreateVm().GetSpec()
+	if sent == nil || !logv1.Equal(sent, resp.GetVm().GetWrittenSpec()) {
+		return &logv1.DedupeRecord{Response: resp}
+	}
+	vm := ShortenVM(resp.GetVm())
+	if vm == resp.GetVm() {
+		vm = logv1.Shallow(vm)
+	}
+	vm.WrittenSpec = nil
+	return &logv1.DedupeRecord{Response: &logv1.Response{Revision: resp.Revision}, CreatedVm: logv1.Encode(vm)}
+}
+
+// AnswerOf returns the answer that NewAnswer got, for a command with the same operation.
+func AnswerOf(d *logv1.DedupeRecord, cmd *logv1.Command) *logv1.Response {
+	vm := &logv1.VM{}
+	if d.CreatedVm == nil || logv1.Decode(d.CreatedVm, vm) != nil {
+		return d.Response
+	}
+	vm.WrittenSpec = cmd.GetCreateVm().GetSpec()
+	ExpandVM(vm)
+	return &logv1.Response{Revision: d.Response.GetRevision(), Result: &logv1.Response_Vm{Vm: vm}}
+}

@@ -1,0 +1,184 @@
+package record
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// This file answers questions about one record of the state: a VM, a node or a volume. No function
+// reads another record, and only ExpandVM changes its argument.
+
+// HasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
+func HasFinished(vm *logv1.VM) bool {
+	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
+}
+
+// HasEnded reports whether a VM's phase is STOPPED or FAILED.
+func HasEnded(vm *logv1.VM) bool {
+	p := vm.GetStatus().GetPhase()
+	return p == logv1.Phase_PHASE_STOPPED || p == logv1.Phase_PHASE_FAILED
+}
+
+// NeedsHost reports whether a VM waits to be placed.
+func NeedsHost(vm *logv1.VM) bool {
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !HasFinished(vm)
+}
+
+// WrittenSpec returns a VM's spec as its user wrote it, without defaults.
+func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
+	if vm.GetWrittenSpec() != nil {
+		return vm.WrittenSpec
+	}
+	return vm.GetSpec()
+}
+
+// IsMigrating reports whether a VM has a live migration that has not yet switched or been
+// cancelled.
+func IsMigrating(vm *logv1.VM) bool {
+	m := vm.GetMigration()
+	switch m.GetState() {
+	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING, logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
+		return true
+	}
+	return false
+}
+
+// IsMigratingOffline reports whether an offline move is in progress.
+func IsMigratingOffline(vm *logv1.VM) bool {
+	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
+}
+
+// HasOpenMigration reports whether a live or offline move is unfinished, including its cleanup.
+func HasOpenMigration(vm *logv1.VM) bool {
+	switch vm.GetMigration().GetState() {
+	case logv1.MigrationState_MIGRATION_STATE_UNSPECIFIED, logv1.MigrationState_MIGRATION_STATE_DONE, logv1.MigrationState_MIGRATION_STATE_FAILED:
+		return false
+	}
+	return true
+}
+
+// PlacementOn returns the VM's active or standby placement on a node, or nil.
+func PlacementOn(vm *logv1.VM, node uint64) *logv1.Placement {
+	if p := vm.GetPlacement(); p != nil && p.NodeId == node {
+		return p
+	}
+	if p := vm.GetMigration().GetOther(); p != nil && p.NodeId == node {
+		return p
+	}
+	return nil
+}
+
+// IsStandbyOn reports whether node has the VM's standby placement, which has no right to run. The
+// standby is a migration's target before the switch, and its source afterwards.
+func IsStandbyOn(vm *logv1.VM, node uint64) bool {
+	p := vm.GetMigration().GetOther()
+	return p != nil && p.NodeId == node
+}
+
+// EnforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
+func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
+	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) && !mutant.On("FenceTrustsUncontained") { // the guest of a standby never runs
+		return logv1.LeaseClass_LEASE_CLASS_NONE
+	}
+	return PlacementOn(vm, node.Id).Lease
+}
+
+// HypervisorOf returns the hypervisor of a placed VM. A Nix runner's hypervisor takes precedence.
+func HypervisorOf(vm *logv1.VM) logv1.Hypervisor {
+	if h := vm.GetRunner().GetHypervisor(); vmspec.NixBuilt(vm.Spec) && h != logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+		return h
+	}
+	return vm.Placement.GetHypervisor()
+}
+
+func SameIncarnation(a, b *logv1.Incarnation) bool {
+	return a.GetGeneration() == b.GetGeneration() && a.GetIndex() == b.GetIndex()
+}
+
+// IsNewer reports whether incarnation a is later than b.
+func IsNewer(a, b *logv1.Incarnation) bool {
+	return a.GetGeneration() > b.GetGeneration() || a.GetGeneration() == b.GetGeneration() && a.GetIndex() > b.GetIndex()
+}
+
+// SpecArtifacts returns the artifacts that a spec refers to.
+func SpecArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
+	img := spec.GetImage()
+	for _, a := range []*logv1.Artifact{img.GetKernel(), img.GetInitrd()} {
+		if a != nil {
+			list = append(list, a)
+		}
+	}
+	for _, d := range img.GetDisks() {
+		if d.Source != nil {
+			list = append(list, d.Source)
+		}
+	}
+	return append(list, bootspec.NixArtifacts(spec)...)
+}
+
+// InputArtifacts returns the artifacts of a spec and the lock file of its pins.
+func InputArtifacts(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
+	list := SpecArtifacts(spec)
+	if pins.GetLock() != nil {
+		list = append(list, pins.Lock)
+	}
+	return list
+}
+
+// ImageMounts returns the volumes that a VM has because of its image.
+func ImageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
+	for _, m := range vm.GetSpec().GetVolumes() {
+		if !m.Own && IsImageVolume(vm, m.Volume) {
+			mounts = append(mounts, m)
+		}
+	}
+	return mounts
+}
+
+// IsImageVolume reports whether a volume of a VM's spec is there because of its image.
+func IsImageVolume(vm *logv1.VM, name string) bool {
+	return vm.WrittenSpec.GetContainer() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *logv1.VolumeMount) bool { return m.Volume == name })
+}
+
+// HostPorts returns the host ports that the flake of a spec forwards, sorted.
+func HostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
+	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
+		list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
+	}
+	return UnionPorts(list)
+}
+
+// UnionPorts returns each port of the lists once, sorted.
+func UnionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
+	all := slices.Concat(lists...)
+	slices.SortFunc(all, func(a, b *logv1.HostPort) int { return int(vmspec.PortNumber(a)) - int(vmspec.PortNumber(b)) })
+	return slices.CompactFunc(all, func(a, b *logv1.HostPort) bool { return vmspec.PortNumber(a) == vmspec.PortNumber(b) })
+}
+
+// HypervisorFact returns a host's facts about a hypervisor, or nil.
+func HypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
+	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
+		if f.Hypervisor == kind {
+			return f
+		}
+	}
+	return nil
+}
+
+// IsVolumeMigrating reports whether a volume is being copied to another host.
+func IsVolumeMigrating(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
+}
+
+// Responds reports whether the leader has contact with a node, as a server and as a host. The node may be nil.
+func Responds(n *logv1.Node) bool {
+	if n == nil || n.Lost || n.Absence != nil {
+		return false
+	}
+	h := n.Host
+	return h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" || !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+}

@@ -1,0 +1,132 @@
+package record
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// This file decides which writable layer and which unnamed volumes a VM has after a change of its container image.
+//
+// A layer belongs to one image. All layers of a VM are directories on its disk named layer, so copies, snapshots,
+// backups and moves carry them together. The spec names the layer in use, and those that the guest must not delete.
+// Numbers only grow, also across a restore of the cluster. The first kept layer is the last one that has worked.
+
+// ImageChange is an entry of the log that gives an existing VM another spec.
+type ImageChange struct {
+	Old     *logv1.VM
+	History []*logv1.Generation
+	Meta    *logv1.Meta
+}
+
+func programOf(spec *logv1.VMSpec) *logv1.Program { return spec.GetImage().GetProgram() }
+
+// ImageOf returns the digest of the container image of a spec, or "".
+func ImageOf(spec *logv1.VMSpec) string {
+	return bootspec.RootOf(spec.GetImage()).GetSource().GetDigest()
+}
+
+// newNumber returns a number that no layer of the VM has had. The VM may have come from another cluster.
+func (c ImageChange) newNumber() uint64 {
+	was := programOf(c.Old.Spec)
+	return max(c.Meta.Generation<<40|c.Meta.Applied, slices.Max(append([]uint64{was.Layer}, was.KeptLayers...))+1)
+}
+
+// works reports whether the newest spec of a VM is a success: its program is running and healthy, or has ended with 0.
+func works(vm *logv1.VM) bool {
+	st := vm.GetStatus()
+	isHealthy := st.GetHealth() == logv1.HealthState_HEALTH_STATE_HEALTHY || st.GetHealth() == logv1.HealthState_HEALTH_STATE_UNSPECIFIED
+	return st.GetSpecGeneration() == vm.SpecGeneration && st.GetFailures() == 0 &&
+		(st.GetPhase() == logv1.Phase_PHASE_RUNNING && isHealthy || st.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm))
+}
+
+// kept returns the present layer, and the kept ones that a rollback can reach.
+func (c ImageChange) kept() []uint64 {
+	was := programOf(c.Old.Spec)
+	older := slices.DeleteFunc(slices.Clone(was.KeptLayers), func(n uint64) bool {
+		return !slices.ContainsFunc(c.History, func(g *logv1.Generation) bool { return programOf(g.Spec).GetLayer() == n })
+	})
+	if works(c.Old) {
+		return slices.Insert(older, 0, was.Layer)
+	}
+	return append(older, was.Layer)
+}
+
+// Update sets the layers of the next spec. Another name of the same image changes nothing.
+func (c ImageChange) Update(next *logv1.VMSpec) {
+	switch was, p := programOf(c.Old.Spec), programOf(next); {
+	case was == nil:
+	case ImageOf(next) == ImageOf(c.Old.Spec):
+		p.Image, p.Layer, p.KeptLayers = was.Image, was.Layer, was.KeptLayers
+	default:
+		p.Layer, p.KeptLayers = c.newNumber(), c.kept()
+		if works(c.Old) || mutant.On("FailedUpdateDropsLayer") { // its predecessor stays, because this update has not succeeded yet
+			p.KeptLayers = p.KeptLayers[:min(2, len(p.KeptLayers))]
+		}
+	}
+}
+
+// Rollback returns an earlier generation with its layer, or with a new one if a guest may have deleted that.
+func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
+	was := programOf(c.Old.Spec)
+	if was == nil || g.WrittenSpec.GetContainer() == nil {
+		return g
+	}
+	g = logv1.Clone(g)
+	p := programOf(g.Spec)
+	if p.KeptLayers = was.KeptLayers; p.Layer == was.Layer {
+		return g
+	}
+	if !slices.Contains(was.KeptLayers, p.Layer) || mutant.On("RollbackGetsNewLayer") {
+		p.Layer = c.newNumber()
+	}
+	p.KeptLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.Layer })
+	return g
+}
+
+// KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.
+// A volume that a rollback has detached returns with the next image that has its path. volume returns the record with a name.
+func (c ImageChange) KeepVolumes(next *logv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *logv1.VolumeMount) {
+	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
+	for _, m := range ImageMounts(c.Old) {
+		if mutant.On("UpdateDropsImageVolumes") {
+			break
+		}
+		isNamed := slices.ContainsFunc(next.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == m.Volume })
+		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetContainer().Volumes, m.MountPoint)
+		if !isNamed && !slices.Contains(detach, m.MountPoint) && !(isWanted && vmspec.AddImageMount(next, m)) {
+			return m
+		}
+	}
+	for _, g := range slices.Backward(c.History) {
+		for _, m := range ImageMounts(&logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}) {
+			if v := volume(m.Volume); v != nil && !v.Deleting && slices.Contains(paths, m.MountPoint) && !slices.Contains(detach, m.MountPoint) {
+				AddImageVolume(next, m.Volume, m.MountPoint, 0)
+			}
+		}
+	}
+	return nil
+}
+
+const diskPrefix = "image-volume-"
+
+// AddImageVolume mounts an unnamed volume unless its path has a mount, and reports whether it did. The disk gets the first free number from n on.
+func AddImageVolume(spec *logv1.VMSpec, name, path string, n int) bool {
+	for slices.ContainsFunc(spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }) {
+		n++
+	}
+	return vmspec.AddImageMount(spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint(diskPrefix, n), MountPoint: path})
+}
+
+// ImageVolumeMiB returns the size of a new volume for a mount of AddVolume, or 0 for another mount.
+func ImageVolumeMiB(spec *logv1.VMSpec, m *logv1.VolumeMount) uint64 {
+	if m.Own || !strings.HasPrefix(m.Disk, diskPrefix) {
+		return 0
+	}
+	return min(vmspec.DefaultSparseMiB, bootspec.LayerMiB(spec.GetImage()))
+}

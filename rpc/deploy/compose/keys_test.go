@@ -1,0 +1,120 @@
+package compose
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/compose-spec/compose-go/v2/schema"
+
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+)
+
+func TestKeysEqualComposeSchema(t *testing.T) {
+	var root mapping
+	if err := json.Unmarshal([]byte(schema.Schema), &root); err != nil {
+		t.Fatal(err)
+	}
+	seen := map[string]bool{}
+	var visit func(node any, path string)
+	visit = func(node any, path string) {
+		seen[path] = true
+		if g, known := keyGroups[path]; !known || g != nil {
+			if !known {
+				t.Errorf("Keys lacks %s", path)
+			}
+			return
+		}
+		n, _ := node.(mapping)
+		for key, value := range n {
+			switch key {
+			case "$ref":
+				parts := strings.Split(value.(string), "/")
+				visit(root[parts[1]].(mapping)[parts[2]], path)
+			case "items":
+				visit(value, path)
+			case "oneOf", "allOf", "anyOf":
+				for _, choice := range value.([]any) {
+					visit(choice, path)
+				}
+			case "properties", "patternProperties":
+				for name, child := range value.(mapping) {
+					if key == "properties" {
+						visit(child, path+"."+name)
+					} else if name != "^x-" {
+						visit(child, path+".*")
+					}
+				}
+			}
+		}
+	}
+	visit(root, "")
+	for path := range keyGroups {
+		if !seen[path] && !strings.Contains(path, extension) {
+			t.Errorf("the schema lacks %s", path)
+		}
+	}
+}
+
+func TestPastedComposeUsesNothingLocal(t *testing.T) {
+	load := func(text string) (*specfile.Fleet, error) {
+		return Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
+	}
+	f, err := load("services: {a: {image: a, environment: [PATH, 'B=${PATH}']}}")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if env := f.Services[0].Spec.GetImage().Env; len(env) != 1 || env["B"] != "" {
+		t.Errorf("the environment is %v", env)
+	}
+	for _, rest := range []string{
+		"env_file: /etc/passwd}}", "label_file: [/etc/passwd]}}", "build: .}}", "volumes: ['~:/a']}}", "extends: {file: /etc/passwd, service: a}}}",
+		"}}\ninclude: [/etc/passwd]", "secrets: [s]}}\nsecrets: {s: {file: /etc/passwd}}", "configs: [s]}}\nconfigs: {s: {file: /etc/passwd}}",
+	} {
+		if _, err := load("services: {a: {image: a, " + rest); err == nil || !strings.Contains(err.Error(), "pasted text can't use local files") {
+			t.Errorf("%s: %v", rest, err)
+		}
+	}
+}
+
+func TestSyntaxErrorNamesItsLine(t *testing.T) {
+	for rest, want := range map[string]string{
+		"   user: b\n":               "line 5: did not find expected key",
+		"    - b\n":                  "line 5: did not find expected key",
+		"    ports: [80\n    a: b\n": "line 5: did not find expected ',' or ']'",
+		"\tuser: b\n":                "line 5: found a tab character",
+	} {
+		text := "services:\n  a:\n    image: a\n    command: a\n" + rest
+		_, err := Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: %v, want %q", rest, err, want)
+		}
+	}
+}
+
+var rewrite = flag.Bool("rewrite", false, "replace the table of keys in docs/deploy.md")
+
+func TestDocsListComposeKeys(t *testing.T) {
+	const file, heading = "../../../docs/deploy.md", "### Keys\n"
+	heads := []string{"| below | supported |\n|---|---|", "| below | without effect | reason |\n|---|---|---|", "| below | refused | alternative |\n|---|---|---|"}
+	want := ""
+	for i, g := range Keys {
+		if i == 0 || Keys[i-1].Support != g.Support {
+			want += "\n" + heads[g.Support] + "\n"
+		}
+		parent, last := strings.Replace("`"+g.Parent+"`", "``", "the top", 1), []string{"", " " + g.Why + " |", " " + g.Alternative + " |"}[g.Support]
+		want += fmt.Sprintf("| %s | `%s` |%s\n", parent, strings.ReplaceAll(g.Keys, " ", "`, `"), last)
+	}
+	page, err := os.ReadFile(file)
+	before, rest, _ := strings.Cut(string(page), heading)
+	got, after, _ := strings.Cut(rest, "\n## ")
+	if *rewrite && err == nil {
+		got, err = want, os.WriteFile(file, []byte(before+heading+want+"\n## "+after), 0o644)
+	}
+	if got != want || err != nil {
+		t.Errorf("%s is outdated (%v): run this test with -rewrite", file, err)
+	}
+}

@@ -1,0 +1,51 @@
+package check
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// checkRestoredOrders compares the first records of a restored cluster with those from which its backup was written.
+func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
+	for _, key := range saved.Keys() {
+		if want, is := ordersOf(saved.Get(key)), ordersOf(restored.Get(key)); want != nil && !proto.Equal(want, is) {
+			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, is)
+		}
+	}
+}
+
+// ordersOf returns the part of a record that a restore must keep, or nil (docs/spec/backup.md).
+func ordersOf(record proto.Message) proto.Message {
+	switch r := record.(type) {
+	case *logv1.VM:
+		if r.Deleting || r.StandInFor != "" { // the VM may be gone at once
+			return nil
+		}
+		return &logv1.VM{
+			Uid: r.Uid, Spec: r.Spec, WrittenSpec: r.WrittenSpec, Run: r.Run, Paused: r.Paused, Pins: r.Pins, Tags: r.Tags, Attachments: r.Attachments,
+		}
+	case *logv1.Node:
+		if r.Host == nil {
+			return nil
+		}
+		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Lost: r.Lost, Tags: r.Tags, Drain: &logv1.Drain{Parallel: r.Drain.GetParallel()}}
+	case *logv1.ClusterVolume:
+		return &logv1.ClusterVolume{Spec: r.Spec, Deleting: r.Deleting, Owner: r.Owner, Tags: r.Tags}
+	case *logv1.VMSnapshot:
+		return &logv1.VMSnapshot{Uid: r.Uid, VmUid: r.VmUid, Spec: r.Spec, NodeId: r.NodeId, Tags: r.Tags}
+	case *logv1.ArtifactRecord:
+		return &logv1.ArtifactRecord{Name: r.Name, Size: r.Size, Container: r.Container, Tags: r.Tags}
+	case *logv1.FloatingAddress:
+		return &logv1.FloatingAddress{Uid: r.Uid}
+	case *logv1.Meta:
+		settings := logv1.Clone(r.Settings)
+		settings.Level = 0 // follows the members
+		return &logv1.Meta{ClusterId: r.ClusterId, Settings: settings, Pins: r.Pins}
+	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels:
+		return r
+	}
+	return nil
+}

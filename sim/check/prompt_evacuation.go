@@ -1,0 +1,44 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// checkPromptEvacuation checks that no VM without data stays down on a host that shuts down, if another host has room.
+// A new VM with the same spec, in a copy of the newest state s, shows whether one has.
+func checkPromptEvacuation(w *world.World, s *cluster.State) {
+	n := &w.Newest
+	for _, c := range n.ChangedVMs {
+		vm := c.New
+		if !isLeftBehind(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || n.Meta.Unsettled || len(n.Waiting) > 0 ||
+			slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool { return o.Placement.GetLeaving() }) { // those VMs have the first claim
+			continue
+		}
+		if slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return len(o.Host.GetNetwork().GetUnreachablePeers()) > 0 }) {
+			return // the new VM would count the old one among the VMs that it can reach
+		}
+		fork := s.Freeze()
+		fork.Apply(n.Index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.CreateVMOp{Name: "twin", Spec: vm.Spec}).Command)
+		if p := fork.VM("twin").GetPlacement(); p != nil && p.NodeId != vm.Placement.NodeId {
+			w.FailRun(PlacedPromptly, "index %d: %s stays on %s, which shuts down, and %s has room for it", n.Index, vm.Name, vm.Placement.Node, p.Node)
+		}
+	}
+}
+
+// isLeftBehind reports whether a shutdown has stopped a VM that any host could start. The VM may be nil.
+func isLeftBehind(n *newest.State, vm *logv1.VM) bool {
+	if vm.GetPlacement() == nil || vm.Status.Reason != "HostShutdown" || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
+		return false
+	}
+	host, spec := n.Nodes[vm.Placement.NodeId], vm.Spec
+	hasData := spec.GetImage() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.Shares) > 0
+	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
+		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0
+}

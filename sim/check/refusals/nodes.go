@@ -1,0 +1,135 @@
+package refusals
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+const (
+	maxServers = 7
+	voter      = logv1.ServerState_SERVER_STATE_VOTER
+)
+
+func (p *prediction) nodeOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.CordonOp:
+		p.must(text.CordonDrained, p.node(op.Name).GetDrain() != nil && !op.Cordoned)
+	case *logv1.DrainOp:
+		p.must(text.DrainNotHost, p.node(op.Name).GetHost() == nil)
+	case *logv1.RestoreNodeOp:
+		n := p.node(op.Name)
+		p.must(text.NotDrained, n.GetCordoned() && n.Drain == nil)
+	case *logv1.ConfirmOffOp:
+		n := p.node(op.Name)
+		p.must(text.NeverRanVMs, n.GetHost().GetEpoch() == 0)
+		p.must(text.HostReturned, differs(op.Epoch, n.GetHost().GetEpoch()))
+		p.must(text.ConfirmAllMachines, p.isOld(n) && p.Meta().Unsettled)
+		p.must(text.StillResponds, responds(n))
+	case *logv1.ConfirmOldOffOp:
+		p.must(text.NothingToConfirm, !p.Meta().Unsettled)
+		isListed := func(n *logv1.Node) bool { return slices.Contains(op.NodeIds, n.Id) }
+		p.must(text.MachineIsOn, newest.Any(p.Records, func(n *logv1.Node) bool { return p.isOld(n) && isListed(n) && responds(n) }))
+		p.may(text.MachineIsOn, newest.Any(p.Records, func(n *logv1.Node) bool { return isListed(n) && (!n.Host.Unsearched || n.Host.RefusedBoot != "") }))
+		p.may(text.MachineNotListed, newest.Any(p.Records, func(n *logv1.Node) bool { return p.isOld(n) && !isListed(n) && !responds(n) }))
+	case *logv1.AddNodeOp:
+		key := cmp.Or(p.cmd.Credential.GetKey(), op.Key)
+		p.may(text.KeyInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Key == key }))
+		p.must(text.NodeExists, !op.AnyName && p.NodeByName(op.Name) != nil && p.NodeByName(op.Name).Key != key)
+		p.may(text.TooManyServers, op.Server && newest.Count(p.Records, isServer) >= maxServers)
+		p.may(text.InvitedAsHost, !op.Host)
+		p.join(op)
+	case *logv1.ReadmitOp:
+		n := p.Node(op.NodeId)
+		p.must(text.RejoinUnknown, !p.isOld(n) || n.Lost)
+		p.must(text.RejoinMember, op.Generation >= p.Meta().Generation)
+		p.must(text.RejoinAsHost, op.Node.Server && n.GetServer() == 0 && newest.Count(p.Records, isServer) >= maxServers)
+		p.join(op.Node)
+	case *logv1.RemoveNodeOp:
+		if n := p.node(op.Name); n != nil {
+			p.removal(op, n)
+		}
+	case *logv1.SetVoteOp:
+		if n := p.node(op.Name); n != nil {
+			p.vote(op, n)
+		}
+	}
+}
+
+func (p *prediction) node(name string) *logv1.Node {
+	n := p.NodeByName(name)
+	p.must(text.NodeNotFound, n == nil)
+	return n
+}
+
+// isOld reports whether a node is from before the last restore.
+func (p *prediction) isOld(n *logv1.Node) bool { return n != nil && n.Id < p.Meta().Restored }
+
+func isServer(n *logv1.Node) bool {
+	return n.Server != 0 && n.Server != logv1.ServerState_SERVER_STATE_LEAVING
+}
+
+func hasLease(n *logv1.Node) bool {
+	return n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect
+}
+
+func takesVMs(n *logv1.Node) bool { return hasLease(n) && !n.Cordoned && n.Host.Shutdown == nil }
+
+// responds also holds for a host whose lease has lapsed, and for an evicted one.
+func responds(n *logv1.Node) bool {
+	return hasLease(n) || n.GetHost().GetLapsed() || n.GetLost() && n.Host.GetEpoch() != 0 && !n.Host.Suspect
+}
+
+func (p *prediction) join(op *logv1.AddNodeOp) {
+	p.must(text.LevelTooLow, op.Level < p.Meta().Settings.Level)
+	p.may(text.NodeAddressInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Address == op.Address }))
+	p.may(text.FloatingOfMachine, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return slices.Contains(op.Routes, f.Address+"/32") }))
+	p.may(text.FloatingAdvertised, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }))
+	p.may(text.RouteOverlaps, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
+}
+
+func (p *prediction) removal(op *logv1.RemoveNodeOp, n *logv1.Node) {
+	p.must(text.NodeReplaced, differs(op.NodeId, n.Id))
+	p.must(text.LastServer, isServer(n) && newest.Count(p.Records, isServer) == 1)
+	p.must(text.OnlyVoter, slices.Equal(p.Meta().Voters, []uint64{n.Id}))
+	p.may(text.OnlyVoter, isServer(n) && !newest.Any(p.Records, func(o *logv1.Node) bool { return o != n && isServer(o) && !o.Demoted }))
+	if op.Lost {
+		p.must(text.StillResponds, responds(n) && (!op.Evict || op.Off))
+		return
+	}
+	p.must(text.NodeHasVMs, newest.Any(p.Records, func(vm *logv1.VM) bool {
+		return vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id
+	}))
+	p.must(text.NodeHasVolumes, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id }))
+	p.must(text.NodeHasCopies, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return copies.On(v, n.Id) != nil }))
+	p.may(text.NodeHasReplica, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+		return v.Replication != nil && (v.NodeId == n.Id || copies.On(v, n.Id) != nil)
+	}))
+	p.may(text.NodeHasDisks, newest.Any(p.Records, func(vm *logv1.VM) bool {
+		return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == n.Id })
+	}))
+	p.must(text.NodeHasSnapshots, newest.Any(p.Records, func(s *logv1.VMSnapshot) bool { return s.NodeId == n.Id && s.DiskMib > 0 }))
+}
+
+func (p *prediction) vote(op *logv1.SetVoteOp, n *logv1.Node) {
+	isHost := n.Server == 0
+	if p.must(text.VoteOfRemoved, n.Lost || !isHost && !isServer(n)); op.Vote {
+		p.must(text.PromoteSilent, isHost && !hasLease(n))
+		p.may(text.PromoteSilent, n.Server != voter && n.Absence != nil)
+		p.must(text.PromoteHostOnly, isHost && n.Host.GetFacts().GetHostOnly())
+		p.must(text.PromoteBeyondLimit, isHost && newest.Count(p.Records, isServer) >= maxServers)
+		return
+	}
+	votes := func(o *logv1.Node) bool { return o != n && o.Server == voter && !o.Demoted }
+	others, absent := newest.Count(p.Records, votes), newest.Count(p.Records, func(o *logv1.Node) bool { return votes(o) && o.Absence != nil })
+	p.must(text.DemoteHost, isHost)
+	p.must(text.OnlyVoter, !n.Demoted && others == 0)
+	p.must(text.DemoteLosesQuorum, !n.Demoted && n.Server == voter && 2*absent >= others)
+}

@@ -1,0 +1,252 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/network/netplan"
+)
+
+// This file is the checker "services": the addresses of services, and which replicas get connections.
+//
+// The checker compares the plans of the hosts with the guests themselves, and uses no decision of package core/network.
+
+// The promises of the checker.
+const (
+	ServiceKeepsAddress = "a service keeps its own address"
+	OnlyHealthyReplicas = "a service leads to healthy replicas"
+	WithdrawnBeforeStop = "a replica is withdrawn before it stops"
+	KeepsLastReplica    = "a drain keeps the last healthy replica"
+)
+
+const serving = logv1.ReplicaState_REPLICA_STATE_SERVING
+
+type servicesChecker struct {
+	*world.World
+	count        func()
+	keepsRunning func(*world.Guest) bool
+	stops        map[*world.Guest]*replicaStop
+	shutDownAt   map[uint64]uint64 // by node id: the last entry after which the host was shut down
+}
+
+// replicaStop is the time from the entry that requires the end of a guest to its stop signal.
+type replicaStop struct {
+	index   uint64
+	at      int64 // on the clock of the guest's machine
+	wasUp   bool  // the guest may have had clients
+	wasIdle bool  // the agent has reported no connections
+}
+
+// subscribeServices starts the checker. keepsRunning reports whether the newest state requires a guest to continue.
+func subscribeServices(w *world.World, count func(), keepsRunning func(*world.Guest) bool) {
+	ck := &servicesChecker{w, count, keepsRunning, map[*world.Guest]*replicaStop{}, map[uint64]uint64{}}
+	world.Observe(w, ck.onEntry)
+	world.Observe(w, func(e world.GuestStarted) {
+		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
+			ck.noteStops(e.Guest.Instance.UID)
+		}
+	})
+	world.Observe(w, ck.onAction)
+	world.Observe(w, ck.onObserved)
+}
+
+// OtherReplicas returns the other replicas of a VM's service.
+func OtherReplicas(n *newest.State, vm *logv1.VM) []*logv1.VM {
+	return slices.DeleteFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
+		return o.Name == vm.Name || o.Spec.Service == "" || o.Spec.Service != vm.Spec.Service
+	})
+}
+
+func (ck *servicesChecker) onEntry(world.EntryApplied) {
+	for id, n := range ck.Newest.Nodes { // any order: each node has its own key
+		if n.GetHost().GetShutdown().GetComplete() {
+			ck.shutDownAt[id] = ck.Newest.Index
+		}
+	}
+	for _, c := range ck.Newest.ChangedVMs {
+		vm := c.New
+		if vm == nil {
+			continue
+		}
+		if !slices.Equal(c.Old.GetAttachments(), vm.Attachments) {
+			ck.checkAddresses(c.Old, vm)
+		}
+		if vm.Spec.Service == "" {
+			continue
+		}
+		ck.count()
+		for _, g := range ck.RunningGuests[vm.Uid] {
+			if g.Dir.Guest != g || g.Instance.Index != vm.Placement.GetIncarnation().GetIndex() || g.Instance.Attempt != vm.Status.GetAttempt() {
+				continue
+			}
+			if vm.Status.Replica == serving && vm.Spec.Health == nil && g.Dir.SpecGeneration == vm.SpecGeneration && g.Ready && !g.Listens() {
+				ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, vm.Name)
+			}
+		}
+		ck.noteStops(vm.Uid)
+		wasStopping := c.Old.GetPlacement().GetLeaving() || c.Old.GetPlacement().GetHeld() // --stop-local waits for no stand-in
+		if p := vm.Placement; p.GetLeaving() && !wasStopping && !p.Evacuated && !p.UnlessRun &&
+			vm.Migration.GetState() != logv1.MigrationState_MIGRATION_STATE_LEAVING {
+			ck.checkDrained(vm)
+		}
+	}
+}
+
+func (ck *servicesChecker) noteStops(uid string) {
+	guests := ck.RunningGuests[uid]
+	if host := ck.ByID(ck.Newest.VMByUID(uid).GetPlacement().GetNodeId()); host != nil {
+		if dir, ok := host.Dirs.Get(uid); ok && dir.Guest != nil && dir.Guest.Halted { // continues if its live move fails
+			guests = append(slices.Clip(guests), dir.Guest)
+		}
+	}
+	for _, g := range guests {
+		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.keepsRunning(g) {
+			ck.stops[g] = &replicaStop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
+		}
+	}
+}
+
+// checkAddresses compares a VM's addresses with those of all VMs, and with its own before the entry.
+func (ck *servicesChecker) checkAddresses(old, vm *logv1.VM) {
+	for i, a := range vm.Attachments {
+		if needsOne := vm.Spec.Service != "" && fit.IsRouted(a) && i < len(vm.Spec.Networks); needsOne != (a.ServiceAddress != "") {
+			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, a)
+		}
+		for _, other := range append(world.SortedValues(ck.Newest.VMs), old) {
+			for _, o := range other.GetAttachments() {
+				shares := other.Spec.Service == vm.Spec.Service && o.Network == a.Network
+				differs := a.ServiceAddress != "" && o.ServiceAddress != "" &&
+					shares != (a.ServiceAddress == o.ServiceAddress && a.ServiceAddress6 == o.ServiceAddress6)
+				if differs || a.Address != "" && o.Address != "" && (a.Address == o.ServiceAddress || a.ServiceAddress == o.Address) {
+					ck.FailRun(ServiceKeepsAddress, "index %d: %s has {%v}, and %s has or had {%v}", ck.Newest.Index, vm.Name, a, other.Name, o)
+				}
+			}
+		}
+	}
+}
+
+func isHealthy(n *newest.State, vm *logv1.VM) bool {
+	return vm.Run && vm.Placement != nil && vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(n.Nodes[vm.Placement.NodeId])
+}
+
+// IsLastReplica reports whether a VM is the only healthy replica that no drain has ordered to stop.
+func IsLastReplica(n *newest.State, vm *logv1.VM) bool {
+	stays := func(o *logv1.VM) bool { return isHealthy(n, o) && !o.Placement.Leaving && !o.Placement.Held }
+	return isHealthy(n, vm) && !slices.ContainsFunc(OtherReplicas(n, vm), stays)
+}
+
+// HasStandIn reports whether a drain has created a VM in place of another.
+func HasStandIn(n *newest.State, vm *logv1.VM) bool {
+	return slices.ContainsFunc(OtherReplicas(n, vm), func(o *logv1.VM) bool { return o.StandInFor == vm.Name })
+}
+
+func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
+	s := vm.Spec
+	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && len(s.Networks) > 0 && len(s.Volumes)+len(s.Shares) == 0 && vm.StandInFor == "" {
+		ck.FailRun(KeepsLastReplica, "index %d: %s leaves %s, and no other replica of %s is healthy", ck.Newest.Index, vm.Name, vm.Placement.Node, s.Service)
+	}
+}
+
+func (ck *servicesChecker) onObserved(e world.HostObserved) {
+	for _, d := range e.Observed.Done {
+		ck.noteStops(d.UID) // the end of a build makes a restart due
+		if dir, ok := e.Machine.Dirs.Get(d.UID); ok && ck.stops[dir.Guest] != nil && d.Sockets.Listening != nil && d.Sockets.Connections == 0 {
+			ck.stops[dir.Guest].wasIdle = true
+		}
+	}
+}
+
+// onAction checks a stop signal that comes before the end of the grace period.
+func (ck *servicesChecker) onAction(e world.ActionOrdered) {
+	m, a := e.Daemon.Machine, e.Action
+	dir, ok := m.Dirs.Get(a.Instance.UID)
+	if !ok || a.Verb != vmm.Stop {
+		return
+	}
+	if ck.stops[dir.Guest] == nil {
+		if dir.Guest != nil && a.Assignment.GetSpec().GetService() == "" { // the VM may join a service after its first signal
+			ck.stops[dir.Guest] = &replicaStop{}
+		}
+		return
+	}
+	g, s, spec := dir.Guest, *ck.stops[dir.Guest], a.Assignment.GetSpec()
+	ck.stops[g].index = 0 // only the first signal counts
+	grace := spec.GetStopGraceMs()
+	if _, ordered := newest.OrderedGrace(a.Assignment, a.Instance.Index, dir.RunGeneration); ordered {
+		grace = a.Assignment.PowerOrder.GetStopGraceMs()
+	}
+	wasUp := s.wasUp && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
+	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.Networks) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
+		return
+	}
+	if ck.count(); !s.wasIdle {
+		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", m.Name, a.Assignment.Name)
+	}
+	for _, other := range ck.Machines {
+		node := ck.Newest.Nodes[other.ID]
+		isNode := ck.ByID(other.ID) == other // and not a machine whose clone has taken over the node
+		if other.Table == nil || other.Generation != ck.Generation || !isNode || !fit.Responds(node) || node.Lost ||
+			max(node.Host.HeardRevision, ck.shutDownAt[node.Id]) >= s.index || node.Host.Shutdown != nil {
+			continue
+		}
+		for _, i := range g.Nets {
+			if p, _ := netip.ParsePrefix(i.Address); other.Table.ReplicaAt(p.Addr()).Chosen {
+				ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it", m.Name, a.Assignment.Name, other.Name)
+			}
+		}
+	}
+}
+
+// serviceMismatches returns how the choices of a host in a healed world differ from the guests.
+func serviceMismatches(w *world.World, m *world.Machine) (why []string) {
+	for _, vm := range world.SortedValues(w.Newest.VMs) {
+		runs := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(g *world.Guest) bool { return g.Listens() && !g.Paused })
+		works := runs && vm.Status.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY &&
+			vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
+		for _, a := range vm.Attachments {
+			if a.ServiceAddress == "" || vm.Placement != nil && !fit.Responds(w.Newest.Nodes[vm.Placement.NodeId]) ||
+				works && vm.Status.GetBoot().GetState() == logv1.BootState_BOOT_STATE_BOOTING {
+				continue
+			}
+			chosen := m.Table.Destinations(netplan.FrontAt(netip.MustParseAddr(a.ServiceAddress)))
+			if slices.Contains(chosen, netip.MustParseAddrPort(a.Address+":0")) != works {
+				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}", m.Name, vm.Spec.Service, chosen, vm.Name, a.Address, vm.Status))
+			}
+		}
+		standsIn, of := vm.StandInFor != "" && !vm.Deleting, w.Newest.VMs[vm.StandInFor] // the checker "convergence" judges deletions
+		if standsIn && (of == nil || isHealthy(&w.Newest, of) && !w.Newest.Nodes[of.Placement.NodeId].Cordoned) {
+			why = append(why, vm.Name+" still stands in for "+vm.StandInFor)
+		}
+	}
+	return why
+}
+
+// crowding returns a number that orders hosts by the other replicas of a VM's service on them, and then in their zones.
+func crowding(n *newest.State, vm *logv1.VM, host *logv1.Node) (sum float64) {
+	zoneOf := func(o *logv1.Node) string {
+		return cmp.Or(o.GetTags().GetLabels()["zone"], o.GetHost().GetFacts().GetLabels()["zone"])
+	}
+	for _, o := range OtherReplicas(n, vm) {
+		p := o.Placement
+		if state := o.Migration.GetState(); state != 0 && state <= logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+			p = o.Migration.Other
+		}
+		if p == nil || p.Leaving || !o.Run || o.FinishedRun == o.RunGeneration || o.StandInFor != "" {
+			continue
+		}
+		if p.NodeId == host.Id {
+			sum += 1000
+		}
+		if zoneOf(host) != "" && zoneOf(host) == zoneOf(n.Nodes[p.NodeId]) {
+			sum += 10
+		}
+	}
+	return sum
+}

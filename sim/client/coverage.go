@@ -1,0 +1,95 @@
+package client
+
+import (
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file records which fields of the log's commands a run has set.
+//
+// A field that no seed sets is not simulated. So a long soak lists each such field, unless this package
+// has a reason for it.
+
+// UsedFields are the fields of commands that had another value than their default in some
+// entry of a log, by their full names: blixard.log.v1.PowerOp.restart.
+type UsedFields map[protoreflect.FullName]bool
+
+// AddEntry adds the fields of an entry of the log.
+func (u UsedFields) AddEntry(encoded []byte) {
+	e, cmd := &raftpb.Entry{}, &logv1.Command{}
+	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && logv1.Decode(e.Data, cmd) == nil {
+		u.AddMessage(cmd.ProtoReflect())
+	}
+}
+
+// AddMessage adds the fields that are set in m, and in its nested messages.
+func (u UsedFields) AddMessage(m protoreflect.Message) {
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		u[f.FullName()] = true
+		switch {
+		case f.Message() == nil || f.IsMap():
+		case f.IsList():
+			for i := range v.List().Len() {
+				u.AddMessage(v.List().Get(i).Message())
+			}
+		default:
+			u.AddMessage(v.Message())
+		}
+		return true
+	})
+}
+
+// unusedReasons has the fields that no run sets, or all fields of a message, each with the
+// reason.
+var unusedReasons = map[protoreflect.FullName]string{
+	"blixard.log.v1.Command.init":                   "it is in no log: a cluster begins with the state that it makes",
+	"blixard.log.v1.InitOp":                         "as Command.init",
+	"blixard.log.v1.Command.restore":                "as Command.init",
+	"blixard.log.v1.RestoreOp":                      "as Command.init",
+	"blixard.log.v1.Settings.dedupe_window_ms":      "drawn with the cluster: a checker assumes that it stays",
+	"blixard.log.v1.Settings.level":                 "no client sets it: it rises with the members' programs",
+	"blixard.log.v1.Authority.evictions":            "the state fills it in",
+	"blixard.log.v1.Eviction":                       "as Authority.evictions",
+	"blixard.log.v1.Runner.nodes":                   "the state fills it in, not a host",
+	"blixard.log.v1.PortConflict.node":              "as Runner.nodes",
+	"blixard.log.v1.SetAddressOp.machine_addresses": "only a server that is not a host has them, and each simulated server is one",
+	"blixard.log.v1.Runner.packages":                "Apply only stores it",
+	"blixard.log.v1.Runner.locked":                  "Apply only stores it",
+	"blixard.log.v1.Failure.time":                   "the state fills it in, not a host",
+	"google.protobuf.Timestamp":                     "as Failure.time",
+	"blixard.log.v1.HostFacts.isolation":            "Apply only stores it",
+	"blixard.log.v1.Isolation":                      "as HostFacts.isolation",
+	"blixard.log.v1.VolumeMount.own":                "the state fills it in, and refuses it in a request",
+	"blixard.log.v1.VolumeReport.arriving":          "a log has it only for what is left of a failed move on a host that the state has no copy on",
+}
+
+// Missing returns the fields of messages, and of their nested messages, that are not in u and have no
+// reason for that. The order is that of the schema.
+func (u UsedFields) Missing(messages ...protoreflect.MessageDescriptor) (names []protoreflect.FullName) {
+	seen := map[protoreflect.FullName]bool{}
+	for _, d := range messages {
+		names = append(names, unusedIn(d, u, seen)...)
+	}
+	return names
+}
+
+func unusedIn(d protoreflect.MessageDescriptor, used UsedFields, seen map[protoreflect.FullName]bool) (unused []protoreflect.FullName) {
+	if seen[d.FullName()] {
+		return nil
+	}
+	seen[d.FullName()] = true
+	fields := d.Fields()
+	for i := range fields.Len() {
+		f := fields.Get(i)
+		if !used[f.FullName()] && unusedReasons[f.FullName()] == "" && unusedReasons[d.FullName()] == "" {
+			unused = append(unused, f.FullName())
+		}
+		if of := f.Message(); of != nil && !f.IsMap() {
+			unused = append(unused, unusedIn(of, used, seen)...)
+		}
+	}
+	return unused
+}

@@ -1,0 +1,243 @@
+package deployer
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/sim/check/refusals"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about deploys.
+const (
+	NoMix      = "two deploys of a fleet don't mix"
+	OneAtATime = "a deploy stops a healthy replica only when those that it has restarted are healthy"
+	KeepsData  = "a deploy deletes or rolls back no data unless its user asks"
+	Complete   = "after a successful deploy, the fleet is as its source describes"
+	Undone     = "a failed deploy returns the VMs without data to an earlier version"
+	Succeeds   = "a deploy of a good source succeeds without faults"
+)
+
+// Checker follows the changes of deploys in the log. The zero value is ready.
+type Checker struct {
+	session uint64 // of the newest change
+	// By uid: the last restart after which a replica has not been healthy yet, and the entry since which it is healthy.
+	restarts     map[string]restart
+	healthySince map[string]uint64
+	restartedBy  map[string]uint64 // by uid: the session
+	sources      map[uint64]Source // by session, except for rollbacks
+}
+
+// Planned is emitted before the first change of a deploy.
+type Planned struct {
+	world.External
+	*Deploy
+}
+
+// OnPlanned records the source of a deploy.
+func (ck *Checker) OnPlanned(e Planned) {
+	if ck.sources == nil {
+		ck.sources = map[uint64]Source{}
+	}
+	if !e.Options.Rollback {
+		ck.sources[e.session] = e.Source
+	}
+}
+
+// isSurplus reports whether the source of the newest deploy lacks a replica that an earlier one has restarted.
+// The deploy deletes that replica last, and can't wait for it.
+func (ck *Checker) isSurplus(vm *logv1.VM) bool {
+	number, _ := strconv.Atoi(vm.Name[strings.LastIndexByte(vm.Name, '-')+1:])
+	wanted, known := ck.sources[ck.session]
+	return known && number > int(wanted.Replicas) && ck.restartedBy[vm.Uid] != ck.session
+}
+
+// restart is the start that a deploy has ended.
+type restart struct {
+	attempt     uint32
+	incarnation uint64
+}
+
+func startOf(vm *logv1.VM) restart {
+	return restart{vm.Status.GetAttempt(), vm.Placement.GetIncarnation().GetIndex()}
+}
+
+// Load forgets the restarts, after entries that the checker has not seen.
+func (ck *Checker) Load(*cluster.State) { ck.restarts = nil }
+
+// CheckEntry checks the newest entry, and reports whether a deploy has sent it. cmd is its accepted command, or nil.
+func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
+	n, session := &w.Newest, cmd.GetIfSession()
+	if ck.restarts == nil {
+		ck.restarts, ck.healthySince, ck.restartedBy = map[string]restart{}, map[string]uint64{}, map[string]uint64{}
+	}
+	if session != 0 && session < ck.session {
+		w.FailRun(NoMix, "index %d: the deploy %d changes the fleet after the deploy %d has done so", n.Index, session, ck.session)
+	}
+	ck.session = max(ck.session, session)
+	for _, c := range n.ChangedVMs {
+		vm := c.New
+		if serviceOf(vm) != Web {
+			continue
+		}
+		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name ||
+			cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
+			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
+				ck.checkOthers(w, vm, cmd)
+			}
+			ck.restarts[vm.Uid], ck.restartedBy[vm.Uid] = startOf(vm), session
+		}
+		ended, isRestarted := ck.restarts[vm.Uid]
+		if !isHealthy(vm) || isRestarted && ended == startOf(vm) {
+			delete(ck.healthySince, vm.Uid)
+		} else if delete(ck.restarts, vm.Uid); ck.healthySince[vm.Uid] == 0 {
+			ck.healthySince[vm.Uid] = n.Index
+		}
+	}
+	return session != 0
+}
+
+func isHealthy(vm *logv1.VM) bool {
+	return vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Health == logv1.HealthState_HEALTH_STATE_HEALTHY
+}
+
+// checkOthers checks the replicas beside one that is restarted. The source may allow several restarts at a time, except for rollbacks.
+func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.Command) {
+	allowed := max(ck.sources[ck.session].Update.Parallelism, 1) - 1
+	if cmd.GetRollbackVm() != nil {
+		allowed = 0
+	}
+	for _, other := range world.SortedValues(w.Newest.VMs) {
+		if _, waits := ck.restarts[other.Uid]; !waits || other.Uid == vm.Uid || other.Deleting || ck.isSurplus(other) {
+			continue
+		} else if allowed == 0 {
+			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart", w.Newest.Index, vm.Name, other.Name)
+		}
+		allowed--
+	}
+}
+
+// checkRefusal compares the error of a plan, which may be nil, with the VMs of the fleet.
+func (d *Deploy) checkRefusal(view *cluster.State, err error) {
+	var vms []*logv1.VM
+	view.VMs("", func(vm *logv1.VM) bool {
+		if IsOfFleet(vm) {
+			vms = append(vms, vm)
+		}
+		return true
+	})
+	has := func(matches func(*logv1.VM) bool) bool { return slices.ContainsFunc(vms, matches) }
+	db, hasSource := view.VM(DB), !d.Options.Down && !d.Options.Rollback
+	isDBDown, isDataDeleted := hasSource && db != nil && (!db.Run || db.Paused), hasSource && view.Volume(fleetName).GetDeleting()
+	isPossible := err == nil
+	for _, refusal := range []struct {
+		text      string
+		may, must bool
+	}{
+		{"is being deleted", hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
+		{"the volume fleet is being deleted", isDataDeleted, isDataDeleted},
+		{"is stopped or paused", isDBDown, isDBDown && view.VM(Web+"-1") == nil},
+		{"has no VMs", d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
+		{"no longer has its generation", d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
+	} {
+		if err == nil && refusal.must {
+			d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.session, refusal.text)
+		}
+		isPossible = isPossible || refusal.may && strings.Contains(err.Error(), refusal.text)
+	}
+	if !isPossible {
+		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.session, err)
+	}
+}
+
+// lacksEarlierSpec reports whether the spec that preceded the last deploy of a VM has left its history.
+func lacksEarlierSpec(view *cluster.State, vm *logv1.VM) bool {
+	from := rollout.RecordOf(vm.Tags.GetAnnotations()).From
+	return from != 0 && from != vm.SpecGeneration &&
+		!slices.ContainsFunc(view.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == from })
+}
+
+// checkRequest compares a change with what its user has allowed.
+func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
+	deletion, rolledBack := cmd.GetDeleteVm(), view.VM(cmd.GetRollbackVm().GetName())
+	if !d.Options.DeleteData && (cmd.GetDeleteVolume() != nil || deletion.GetVolumes() || deletion.GetName() == Nix && !deletion.KeepDisks) {
+		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.session)
+	}
+	if !d.Options.Rollback && rolledBack != nil && serviceOf(rolledBack) != Web {
+		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.session, rolledBack.Name)
+	}
+}
+
+// isAbandoned reports whether an event tells the user that the rollback of a VM has failed.
+func isAbandoned(e rollout.Event) bool { return strings.HasPrefix(e.Text, "is not back") }
+
+// leavesStopped reports whether the plan has shown a VM as stopped. The deploy does not try the version of such a VM.
+func (d *Deploy) leavesStopped(vm *logv1.VM) bool {
+	return slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
+		return c.Before.GetUid() == vm.Uid && c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	})
+}
+
+// checkResult compares the state at the end of a rollout with its source, unless the deploy has lost its lock.
+func (d *Deploy) checkResult(view *cluster.State) {
+	w := d.user.w
+	if view.Session(d.session) == nil {
+		return
+	}
+	if d.Failure != nil {
+		isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
+		for _, c := range d.plan.Changes() {
+			vm, wasGood := view.VM(c.Name), c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
+			if serviceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !isPaused {
+				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.session, vm.Name)
+			}
+		}
+		return
+	}
+	again, err := d.Plan(view)
+	if d.Options.Rollback && err != nil && !slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
+		return c.Before.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED
+	}) {
+		d.checkRefusal(view, err) // the rollback has only waited for earlier deletions
+		return
+	}
+	if err != nil || len(again.Setup) > 0 || slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
+		return c.Create || c.Delete || c.Pending || c.Update && len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes) // new hosts change the defaults
+	}) {
+		w.FailRun(Complete, "a repetition of the deploy %d would change the fleet (%v)", d.session, err)
+	}
+	if d.Options.Rollback {
+		return
+	}
+	versions, missing := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}, 1+int(d.Replicas)+min(d.Nix, 1)
+	view.VMs("", func(vm *logv1.VM) bool {
+		if service := serviceOf(vm); service != "" && (service != Nix || d.Nix != 0 || d.Options.Prune || d.Options.Down) {
+			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
+				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.session, d.Source, vm.Name, versionOf(vm.Spec))
+			}
+			d.checkGuest(view, vm)
+		}
+		return true
+	})
+	if missing != 0 && !d.Options.Down {
+		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.session, d.Source, missing)
+	}
+}
+
+// checkGuest checks that a successful deploy has left no guest with another version on the host of a VM.
+func (d *Deploy) checkGuest(view *cluster.State, vm *logv1.VM) {
+	w := d.user.w
+	for _, g := range w.RunningGuests[vm.Uid] {
+		isOld := slices.ContainsFunc(view.History(vm.Name), func(old *logv1.Generation) bool {
+			return old.SpecGeneration == g.Dir.SpecGeneration && versionOf(old.Spec) != versionOf(vm.Spec)
+		})
+		if isOld && !g.Dying && g.Instance.Index == vm.Placement.GetIncarnation().GetIndex() && !d.leavesStopped(vm) {
+			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d", d.session, g.Machine.Name, vm.Name, g.Dir.SpecGeneration)
+		}
+	}
+}

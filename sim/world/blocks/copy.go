@@ -1,0 +1,162 @@
+package blocks
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// Copy is one file of a volume, with its label and its block servers.
+type Copy struct {
+	Host   Host
+	Ledger *Ledger
+	Label  *logv1.CopyLabel
+	Key    []byte
+	// Sectors is the ordered size. The file grows at the start of a session or a stream.
+	Sectors int
+	// Order is the newest order that the daemon has, or nil.
+	Order *logv1.ReplicationOrder
+	// Session is the running writer, or nil.
+	Session *Session
+	// Error is the last failure of a mirror's file, until a stream succeeds.
+	Error error
+	// Saved has the versions that the copy has lost, the oldest first.
+	Saved []SavedSector
+	// Delay is the time that a slow disk takes for each message of a stream, and for each sync of a session.
+	Delay time.Duration
+
+	file      file
+	receiver  *replica.Receiver // nil: none runs
+	busyUntil int64             // the disk takes the next message at this time
+}
+
+// NewCopy returns a copy with durable content.
+func NewCopy(host Host, ledger *Ledger, label *logv1.CopyLabel, sectors int, content Content) *Copy {
+	c := &Copy{Host: host, Ledger: ledger, Label: label, Sectors: sectors, Key: newKey(host)}
+	c.file = file{owner: c, history: newHistory(content), sectors: sectors, durableSectors: sectors}
+	return c
+}
+
+func newKey(host Host) (key []byte) {
+	for range 4 {
+		key = binary.LittleEndian.AppendUint64(key, host.Random().Uint64())
+	}
+	return key
+}
+
+// Content returns what a read of the file returns.
+func (c *Copy) Content() Content { return c.file.newest() }
+
+// Replace ends the session, and gives the file durable content that no mirror gets. Until the next session opens, that
+// counts as a write which was not acknowledged.
+func (c *Copy) Replace(content Content) {
+	if c.Session != nil {
+		c.Session.Kill()
+	}
+	c.file.history = newHistory(content)
+	c.file.isUnreadable = [MaxSectors]bool{}
+	c.file.sectors = max(c.file.sectors, c.Sectors)
+	c.file.durableSectors = c.file.sectors
+	c.Label = replica.MarkChanged(c.Label, c.config())
+
+	for sector, value := range content {
+		c.Ledger.Permit(sector, value)
+	}
+	c.Ledger.OnChange()
+}
+
+func (c *Copy) config() replica.Config {
+	sized := config
+	sized.Size = uint64(c.file.sectors * SectorBytes)
+	return sized
+}
+
+// Fault returns the result of replica.Fault for the copy and its order.
+func (c *Copy) Fault() (logv1.FileFault, error) {
+	return replica.Fault(c.Label, c.Order, uint64(c.file.sectors*SectorBytes))
+}
+
+// Update passes an order. An older one than Order is ignored.
+func (c *Copy) Update(o *logv1.ReplicationOrder) {
+	if c.Order != nil && cmp.Or(cmp.Compare(o.Generation, c.Order.Generation), cmp.Compare(o.Version, c.Order.Version)) <= 0 {
+		return
+	}
+	if c.Order = o; o.Writer {
+		c.receiver, c.Error = nil, nil
+	}
+	if s := c.Session; s != nil {
+		s.call(func() { s.writer.Update(o) })
+	}
+}
+
+// Report returns the copy's part of the host's inventory.
+func (c *Copy) Report() *logv1.ReplicationReport {
+	r := &logv1.ReplicationReport{Label: replica.ForReport(c.Label), Key: c.Key}
+	if s := c.Session; s != nil {
+		r.InSession = true
+		r.Change = s.proposal
+		r.Progress = s.writer.Progress()
+		r.Healed = s.writer.Healed()
+	}
+	return r
+}
+
+// StopDaemon ends the receiver, and a session without a guest. The order is lost.
+func (c *Copy) StopDaemon() {
+	c.receiver, c.Order, c.Error = nil, nil, nil
+	if c.Session != nil && c.Session.Guest == nil {
+		c.Session.Kill()
+	}
+}
+
+// KillBlockServers ends the receiver and the session.
+func (c *Copy) KillBlockServers() {
+	c.receiver = nil
+	if c.Session != nil {
+		c.Session.Kill()
+	}
+}
+
+// PowerOff ends the block servers, and loses the cache.
+func (c *Copy) PowerOff() {
+	if c.StopDaemon(); c.Session != nil {
+		c.Session.Kill()
+	}
+	c.file.powerOff()
+}
+
+// accept performs the handshake of a stream, and reports whether it has succeeded.
+func (c *Copy) accept(s *stream) bool {
+	o := c.Order
+	if o == nil || o.Writer || c.Session != nil || !bytes.Equal(s.peer.Key, c.Key) ||
+		!bytes.Equal(o.SessionKey, s.session.key) || replica.CompareEpochs(o.Epoch, s.epoch) != 0 {
+		return false
+	}
+	if c.receiver == nil {
+		c.receiver = replica.NewReceiver(config, &c.file, c.Label)
+	}
+	var err error
+	s.receiver = c.receiver
+	s.accepted, s.label, err = c.receiver.Accept(s.epoch, s.session.size)
+	if err == nil && !logv1.Equal(s.label, c.Label) {
+		panic("blocks: the receiver's label is not the stored one")
+	}
+	if err == nil {
+		c.Ledger.witness().StreamAccepted(c)
+	}
+	c.recordResult(err, false)
+	return err == nil
+}
+
+// recordResult updates Error after a call of the receiver.
+func (c *Copy) recordResult(err error, isFlush bool) {
+	if (errors.Is(err, ErrIO) || errors.Is(err, ErrFull) || err == nil && isFlush) && !errors.Is(c.Error, err) {
+		c.Error = err
+		c.Host.Changed()
+	}
+}

@@ -1,0 +1,362 @@
+package blocks
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// RegionSectors is the size of a region of the activity log.
+const RegionSectors = 4
+
+// maxWriteSectors is the size of the largest write of a guest.
+const maxWriteSectors = 3
+
+// config has limits that files of a few sectors reach.
+var config = replica.Config{
+	Block:         SectorBytes,
+	Chunk:         2 * SectorBytes,
+	Region:        RegionSectors * SectorBytes,
+	Run:           2,
+	Window:        2,
+	Backlog:       400,
+	MinUnsynced:   600,
+	MaxUnsynced:   2400,
+	MaxReconciled: 2 * RegionSectors * SectorBytes,
+}
+
+// ErrKilled is the end of a session whose process was killed.
+var ErrKilled = errors.New("the block server was killed")
+
+// Guest is the user of a session.
+type Guest interface {
+	// MayWrite reports whether the guest runs now.
+	MayWrite() bool
+}
+
+// Session is the block server of a writer, and implements replica.Effects.
+type Session struct {
+	Guest Guest // nil: none
+	// StartedAt is the time of StartSession.
+	StartedAt int64
+	// IsOpen is set when the guest may read. IsClosing is set by Close.
+	IsOpen, IsClosing bool
+	// Flushes counts the answered flushes. WaitingSince is the time of the oldest unanswered one, or 0.
+	Flushes      int
+	WaitingSince int64
+
+	copy      *Copy
+	writer    *replica.Writer
+	key       []byte
+	size      uint64
+	onEnd     func(error)
+	proposal  *logv1.SetChange
+	streams   []*stream
+	view      *view
+	written   position   // of the last successful write to each sector
+	flushes   []position // unanswered
+	flushedAt []int64    // when each of those was requested
+	blockedAt int64      // since when the writer takes no writes; 0: it does
+	syncedAt  int64      // when the last sync ends
+	nextDial  int64
+	ticking   bool
+
+	conditions []logv1.CopyCondition // as last reported
+	healed     int                   // also
+	reads      []pendingRead         // all that have needed another copy; the index is the id
+}
+
+// StartSession ends the receiver, and starts a writer with Order. No session may run. onEnd is called once, and not from
+// within a call of the writer.
+func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
+	if c.Session != nil {
+		panic("blocks: a second session on one file")
+	}
+	if fault, _ := c.Fault(); fault != logv1.FileFault_FILE_FAULT_SHRUNK {
+		c.file.sectors = max(c.file.sectors, c.Sectors)
+	}
+	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * SectorBytes), onEnd: onEnd}
+	s.StartedAt = c.Host.BootTime()
+	sized := c.config()
+	sized.HasGuest = guest != nil
+	c.Session, c.receiver = s, nil
+	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
+	s.call(func() { s.writer.Update(c.Order) })
+	return s
+}
+
+// Copy returns the writer's copy.
+func (s *Session) Copy() *Copy { return s.copy }
+
+func (s *Session) isRunning() bool { return s.copy.Session == s }
+
+// Close ends the session cleanly. The guest writes no more.
+func (s *Session) Close() {
+	s.IsClosing = true
+	s.call(s.writer.Close)
+}
+
+// Kill ends the session at once.
+func (s *Session) Kill() { s.writer.Fail(ErrKilled) }
+
+// Drain reports whether the session is open, and, unless the guest may write, has acknowledged all writes.
+// Drain requests the flush for that.
+func (s *Session) Drain() bool {
+	if !s.IsOpen || s.Guest.MayWrite() {
+		return s.IsOpen
+	}
+	if s.written != s.view.forgotten && len(s.flushes) == 0 {
+		s.call(s.flush)
+	}
+	return s.written == s.view.forgotten
+}
+
+// Stall returns how long the guest has waited for its oldest flush, or for the permission to write.
+func (s *Session) Stall() time.Duration {
+	now := s.copy.Host.BootTime()
+	since := now
+	if len(s.flushedAt) > 0 {
+		since = s.flushedAt[0]
+	}
+	if s.blockedAt != 0 {
+		since = min(since, s.blockedAt)
+	}
+	return time.Duration(now - since)
+}
+
+// call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
+func (s *Session) call(f func()) {
+	host := s.copy.Host
+	now := host.BootTime()
+	if s.writer.Tick(now); s.isRunning() {
+		f()
+	}
+	if !s.isRunning() {
+		return
+	}
+	s.streams = slices.DeleteFunc(s.streams, func(t *stream) bool { return !t.connected && now > t.deadline })
+	peers := s.writer.Unconnected()
+	if now >= s.nextDial {
+		for _, p := range peers {
+			if s.streamTo(p.Id) == nil {
+				t := &stream{session: s, peer: p, epoch: s.writer.Epoch(), target: host.Find(p), deadline: now + handshakeTimeout}
+				s.streams, s.nextDial = append(s.streams, t), now+chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
+				t.scheduleSend(t.delay())
+			}
+		}
+	}
+	if s.blockedAt != 0 && s.writer.CanWrite(maxWriteSectors*SectorBytes) {
+		s.blockedAt = 0
+	}
+	s.reportChanges()
+	if s.writer.IsBusy() && !s.ticking {
+		s.ticking = true
+		host.RunLater(int64(200*time.Millisecond), func() { s.call(func() { s.ticking = false }) })
+	}
+}
+
+// reportChanges tells the host about new conditions of mirrors, and about healed copies.
+func (s *Session) reportChanges() {
+	var conditions []logv1.CopyCondition
+	for _, p := range s.writer.Progress() {
+		conditions = append(conditions, p.Condition)
+	}
+	if !slices.Equal(conditions, s.conditions) || len(s.writer.Healed()) != s.healed {
+		s.conditions = conditions
+		s.healed = len(s.writer.Healed())
+		s.copy.Host.Changed()
+	}
+}
+
+func (s *Session) streamTo(id *logv1.CopyID) *stream {
+	if i := slices.IndexFunc(s.streams, func(t *stream) bool { return replica.SameCopy(t.peer.Id, id) }); i >= 0 {
+		return s.streams[i]
+	}
+	return nil
+}
+
+// work lets the guest make a few requests now, and again later.
+func (s *Session) work() {
+	if !s.isRunning() || s.IsClosing {
+		return
+	}
+	r := s.copy.Host.Random()
+	for n := r.IntN(5); n > 0 && s.Guest.MayWrite(); n-- {
+		s.call(chance.Pick(r, s.write, s.write, s.write, s.write, s.flush, s.flush, s.read))
+	}
+	s.copy.Host.RunLater(chance.Uniform(r, time.Millisecond, chance.Pick(r, 30*time.Millisecond, 30*time.Millisecond, 3*time.Second)), s.work)
+}
+
+func (s *Session) write() {
+	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/SectorBytes)
+	first := r.IntN(sectors)
+	if sectors > ledger.ColdSectors {
+		first = ledger.ColdSectors + r.IntN(sectors-ledger.ColdSectors)
+	}
+	end, isZero := min(first+1+r.IntN(maxWriteSectors), sectors), r.IntN(8) == 0
+	if !s.writer.CanWrite(uint64((end - first) * SectorBytes)) {
+		s.blockedAt = cmp.Or(s.blockedAt, s.copy.Host.BootTime())
+		return
+	}
+	s.blockedAt = 0
+
+	var data []byte
+	for i := first; i < end; i++ {
+		value := uint32(0)
+		if !isZero {
+			ledger.lastValue++
+			value, data = ledger.lastValue, binary.LittleEndian.AppendUint32(data, ledger.lastValue)
+		}
+		s.view.values[i] = append(s.view.values[i], value)
+	}
+	s.copy.file.isGuestWriting = true
+	err := s.writer.Write(uint64(first*SectorBytes), uint64((end-first)*SectorBytes), data)
+	s.copy.file.isGuestWriting = false
+	if now := s.view.end(); err == nil {
+		copy(s.written[first:end], now[first:end])
+	} else if s.isRunning() && !errors.Is(err, ErrFull) && s.writer.HasOtherCopy() { // a full disk ends no session
+		s.writer.Fail(err)
+	}
+}
+
+// pendingRead is a read of one sector that has failed on the writer's disk.
+type pendingRead struct {
+	sector int
+	value  uint32 // that the disk has lost
+}
+
+// read reads a sector. Only an unreadable one has an effect.
+func (s *Session) read() {
+	sector := s.copy.Host.Random().IntN(int(s.size / SectorBytes))
+	if s.copy.IsUnreadable(sector) {
+		s.reads = append(s.reads, pendingRead{sector, s.copy.Content()[sector]})
+		s.writer.Fetch(uint64(len(s.reads)-1), uint64(sector*SectorBytes), SectorBytes)
+	}
+}
+
+// Fetched implements replica.Effects.
+func (s *Session) Fetched(id uint64, data []byte) {
+	if !s.isRunning() {
+		panic("blocks: a fetch is answered after the end of its session")
+	}
+	if data == nil {
+		s.copy.Host.RunLater(1, s.failIfMovable)
+		return
+	}
+
+	read, got := s.reads[id], valueAt(data, 0)
+	if got != read.value && !IsRotten(got) && !IsRotten(read.value) {
+		s.copy.Ledger.OnLoss(fmt.Sprintf("a guest reads %d from another copy of sector %d, which has %d", got, read.sector, read.value))
+	}
+}
+
+// failIfMovable ends the session after a failed request of the guest, if the VM can continue on another copy.
+func (s *Session) failIfMovable() {
+	if s.writer.HasOtherCopy() {
+		s.writer.Fail(ErrIO)
+	}
+}
+
+func (s *Session) flush() {
+	if len(s.flushes) == 0 {
+		s.WaitingSince = s.copy.Host.BootTime()
+	}
+	if len(s.flushes) < 3 {
+		s.flushes = append(s.flushes, s.written)
+		s.flushedAt = append(s.flushedAt, s.copy.Host.BootTime())
+		s.writer.Flush(uint64(s.Flushes + len(s.flushes)))
+	}
+}
+
+// Send implements replica.Effects.
+func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
+	t := s.streamTo(id)
+	t.messages = append(t.messages, m)
+	if !t.sending {
+		t.scheduleSend(t.delay())
+	}
+}
+
+// HangUp implements replica.Effects. Messages that are under way may still arrive.
+func (s *Session) HangUp(id *logv1.CopyID) {
+	if t := s.streamTo(id); t != nil {
+		t.deadline = s.copy.Host.BootTime() + lingerTime
+		s.streams = slices.DeleteFunc(s.streams, func(o *stream) bool { return o == t })
+	}
+}
+
+// Sync implements replica.Effects.
+func (s *Session) Sync(number uint64) {
+	host, p := s.copy.Host, s.copy.file.end()
+	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
+	slow += s.copy.Delay
+	s.syncedAt = max(s.syncedAt, host.BootTime()) + int64(slow) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
+	host.RunLater(s.syncedAt-host.BootTime(), func() {
+		s.call(func() {
+			if err := s.copy.file.syncTo(p); err != nil {
+				s.writer.Fail(err)
+			} else {
+				s.writer.Synced(number)
+			}
+		})
+	})
+}
+
+// Propose implements replica.Effects.
+func (s *Session) Propose(c *logv1.SetChange) {
+	s.proposal = c
+	s.copy.Host.Changed()
+}
+
+// Open implements replica.Effects.
+func (s *Session) Open() {
+	if !s.isRunning() || s.IsOpen {
+		panic("blocks: a session opens twice, or after its end")
+	}
+	s.copy.Ledger.witness().Opening(s.copy)
+	s.IsOpen, s.view = true, s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
+	if s.Guest != nil {
+		s.copy.Host.RunLater(1, s.work)
+	}
+}
+
+// Complete implements replica.Effects.
+func (s *Session) Complete(id uint64) {
+	if s.Flushes++; id != uint64(s.Flushes) || !s.isRunning() {
+		panic("blocks: a flush completes out of order, or after the end of its session")
+	}
+	s.acknowledge(s.flushes[0])
+	s.flushedAt = s.flushedAt[1:]
+	if s.flushes, s.WaitingSince = s.flushes[1:], s.copy.Host.BootTime(); len(s.flushes) == 0 {
+		s.WaitingSince = 0
+	}
+}
+
+// acknowledge records that the writes up to a position are durable.
+func (s *Session) acknowledge(p position) {
+	before := s.view.forgotten
+	s.copy.Ledger.acknowledge(s.view, p)
+	if s.view.forgotten != before {
+		s.copy.Ledger.witness().Acknowledged(s.copy)
+	}
+}
+
+// End implements replica.Effects. A clean end acknowledges all writes, because a live migration relies on that.
+func (s *Session) End(err error) {
+	if !s.isRunning() {
+		panic("blocks: a session ends twice")
+	}
+	s.copy.Session, s.streams = nil, nil
+	if err == nil && s.IsOpen {
+		s.acknowledge(s.written)
+		s.copy.Ledger.witness().Closed(s.copy)
+	}
+	s.copy.Host.RunLater(1, func() { s.onEnd(err) })
+}

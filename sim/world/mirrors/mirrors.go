@@ -1,0 +1,311 @@
+// Package mirrors is the part of a simulated host that keeps the copies of replicated volumes. The package follows the orders
+// as vmm/runner does, and runs the block servers of package blocks.
+//
+// The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it.
+// Beside the faults of package blocks, a block server may be killed (SessionKilled), and a file that no VM has
+// open may be destroyed (CopyGone). [Disk] has the ways in which a file can misbehave.
+package mirrors
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// The events of copies.
+type (
+	// Changed follows each change of a copy, or of what the guests of its volume were told.
+	Changed struct {
+		world.External
+		Name, UID string
+	}
+	// DataLost has a blocks.Ledger.OnLoss.
+	DataLost struct {
+		world.External
+		Name, Text string
+	}
+	// SessionStarting precedes a session. Guest may be nil. The volume's Data are current unless HasSessions is set.
+	SessionStarting struct {
+		world.External
+		Machine *world.Machine
+		Volume  *world.Volume
+		Guest   *world.Guest
+	}
+	// SessionEnded follows a session. Err is nil unless the writer has crashed or failed.
+	SessionEnded struct {
+		world.External
+		UID string
+		Err error
+	}
+	// Replaced precedes the restore of a volume's file from a snapshot.
+	Replaced struct {
+		world.External
+		Machine *world.Machine
+		Volume  *world.Volume
+	}
+	// DiskAdopted has a new volume that holds a VM's own disk. Disk is nil if the volume was not created from a file.
+	DiskAdopted struct {
+		world.External
+		Machine *world.Machine
+		Dir     *world.Dir
+		Name    string
+		Disk    *world.VMDisk
+		Volume  *world.Volume
+	}
+)
+
+// keeper implements world.Replicator.
+type keeper struct {
+	w       *world.World
+	files   map[*world.Machine][]*file
+	ledgers map[string]*blocks.Ledger // by uid
+	created map[fileID]*world.Daemon  // a daemon creates each mirror once
+}
+
+type fileID struct {
+	uid        string
+	node, copy uint64
+}
+
+// Attach gives the hosts of a new world the means to keep copies.
+func Attach(w *world.World) {
+	k := &keeper{w: w, files: map[*world.Machine][]*file{}, ledgers: map[string]*blocks.Ledger{}, created: map[fileID]*world.Daemon{}}
+	w.Replicator = k
+	world.Observe(w, func(e world.ActionOrdered) {
+		for _, c := range e.Action.Assignment.GetVolumes() {
+			if f := k.find(e.Daemon.Machine, c.Volume.Uid); f != nil && e.Action.Verb == vmm.TakeOver {
+				f.startOrder = c.Volume.Replication
+			}
+		}
+	})
+}
+
+func (k *keeper) find(m *world.Machine, uid string) *file {
+	if i := slices.IndexFunc(k.files[m], func(f *file) bool { return f.volume == m.Volumes[uid] }); i >= 0 {
+		return k.files[m][i]
+	}
+	return nil
+}
+
+func (k *keeper) coldSectors() int {
+	if k.w.Config.HasColdSectors {
+		return world.ColdSectors
+	}
+	return 0
+}
+
+// sectors returns the size of the simulated file for a size in MiB.
+func (k *keeper) sectors(mib uint64) (n int) {
+	for n = 4 + k.coldSectors(); mib > 1024 && n < blocks.MaxSectors; mib /= 2 {
+		n++
+	}
+	return n
+}
+
+// contentOf returns the sectors that stand for the data of a writer's file.
+func (k *keeper) contentOf(data, mib uint64) (content blocks.Content) {
+	for i := range k.sectors(mib) {
+		if data != 0 || i < k.coldSectors() {
+			content[i] = uint32(chance.Scramble(data+uint64(i))) | 1<<31
+		}
+	}
+	return content
+}
+
+// label gives a volume a label, a key and simulated content.
+func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel, content blocks.Content) *file {
+	if k.ledgers[v.UID] == nil {
+		k.ledgers[v.UID] = &blocks.Ledger{
+			OnChange:    func() { world.Emit(k.w, Changed{Name: v.Name, UID: v.UID}) },
+			OnLoss:      func(text string) { world.Emit(k.w, DataLost{Name: v.Name, Text: text}) },
+			Witness:     witness{k.w, v.Name, v.UID},
+			ColdSectors: k.coldSectors(),
+		}
+	}
+	f := k.addFile(m, v)
+	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, k.sectors(v.MiB), content)
+	return f
+}
+
+func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
+	f := &file{keeper: k, machine: m, volume: v, daemon: m.Daemon, boots: m.Boots, rand: k.w.Stream(fmt.Sprint(m.Name, v.UID, k.w.Now))}
+	k.files[m] = append(k.files[m], f)
+	return f
+}
+
+// CreateMirror implements world.Replicator.
+func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
+	id := fileID{o.Uid, m.ID, o.Copy}
+	if o.Made || k.created[id] == m.Daemon {
+		return "this host had the copy, and it is gone"
+	}
+	if _, full := k.w.DrawFailpoint("VolumeFull", m.Place(), k.w.Rates.VolumeFull, 0, 0); full {
+		return "no space for the copy"
+	}
+	v := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, HasSessions: true}
+	m.Volumes[o.Uid], k.created[id] = v, m.Daemon
+	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
+	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
+	k.w.CountEvent("MirrorCreated")
+	return k.Update(m, o)
+}
+
+// Update implements world.Replicator.
+func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
+	v, f := m.Volumes[o.Uid], k.find(m, o.Uid)
+	switch {
+	case v == nil || o.Replication == nil:
+		return ""
+	case f == nil && !o.Replication.Writer:
+		return "the file is not a mirror"
+	case f == nil:
+		f = k.label(m, v, &logv1.CopyLabel{}, k.contentOf(v.Data, v.MiB))
+	}
+	if m.OpenedBy(o.Uid, "", false) == "" {
+		v.Format = o.Format
+	}
+
+	v.Blocks.Sectors = k.sectors(v.MiB)
+	if !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
+		v.Blocks.Sectors = k.sectors(max(v.MiB, o.SizeMib))
+	}
+
+	v.Blocks.Update(o.Replication)
+	if !v.Blocks.Order.Writer {
+		f.failure = nil
+	}
+	return ""
+}
+
+// Applied implements world.Replicator.
+func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
+	for _, f := range k.files[m] {
+		v := f.volume
+		if !slices.ContainsFunc(orders, func(o *logv1.VolumeOrder) bool { return o.Uid == v.UID && o.Copy == v.Copy && o.Replication != nil }) {
+			v.Blocks.StopDaemon()
+		} else if f.mayVanish() {
+			if _, gone := k.w.DrawFailpoint("CopyGone", m.Place(), k.w.Rates.CopyFails, 0, 0); gone {
+				k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is gone", v.Copy, v.Name, v.UID))
+				delete(m.Volumes, v.UID)
+				world.Emit(k.w, world.VolumeVanished{UID: v.UID})
+				m.Daemon.ScheduleReconcile(chance.Uniform(f.rand, time.Millisecond, 30*time.Second))
+			}
+		}
+	}
+	k.Follow(m)
+}
+
+// Follow implements world.Replicator.
+func (k *keeper) Follow(m *world.Machine) {
+	if len(k.files[m]) == 0 {
+		return
+	}
+	for _, f := range k.files[m] {
+		f.follow()
+	}
+	k.files[m] = slices.DeleteFunc(k.files[m], (*file).isRemoved)
+}
+
+// AdoptDisks implements world.Replicator.
+func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignment) (missing []string) {
+	var taken []string // the directory of a flake becomes several volumes
+	hasVolume := slices.ContainsFunc(a.GetVolumes(), func(c *logv1.VolumeConfig) bool { return m.Volumes[c.Volume.Uid] != nil })
+	for _, c := range a.GetVolumes() {
+		o := c.Volume
+		if !c.Own || o.Made || m.Volumes[o.Uid] != nil || !o.Replication.GetWriter() {
+			continue
+		}
+		v, disk := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy}, dir.Disks[c.From.GetName()]
+		switch {
+		case disk != nil && disk.UID == c.From.Uid:
+			v.Data, taken = disk.Data, append(taken, disk.Name)
+			k.w.CountEvent("DiskAdopted")
+		case c.From.GetMade() && (c.From.Name == c.Disk || disk != nil || !hasVolume):
+			missing = append(missing, c.From.Uid)
+			continue
+		default:
+			disk = nil
+		}
+		v.SyncData()
+		m.Volumes[o.Uid] = v
+		k.w.TraceText(m, fmt.Sprintf("volume %s (%s) is made for the disk %s, from a file: %t", o.Name, o.Uid, c.Disk, disk != nil))
+		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: vmspec.SourceOfOwn(a.Spec, &logv1.VolumeMount{Disk: c.Disk}), Disk: disk, Volume: v})
+	}
+	for _, name := range taken {
+		delete(dir.Disks, name)
+	}
+	return missing
+}
+
+// Mount implements world.Replicator.
+func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) string {
+	f := k.find(m, c.Volume.Uid)
+	switch {
+	case c.Volume.Replication != nil && (f == nil || f.volume.Copy != c.Volume.Copy):
+		return "this host has another copy of the volume"
+	case f == nil:
+	case f.fault() != nil:
+		return f.fault().Error()
+	case c.ReadOnly:
+	case c.Volume.Replication == nil && f.volume.Blocks.Order == nil:
+		return "the volume has copies, and can be written only through a session"
+	default:
+		f.user, f.startOrder = dir, f.volume.Blocks.Order
+	}
+	return ""
+}
+
+// Restore implements world.Replicator. A real host waits for the mirrors, and this one leaves that to the next attempt.
+func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) string {
+	var files []*file
+	for _, c := range a.GetVolumes() {
+		f := k.find(m, c.Volume.Uid)
+		if f == nil || !replica.MayReplace(f.volume.Blocks.Order) {
+			return "the other copies have not left the set"
+		}
+		files = append(files, f)
+	}
+	for _, f := range files {
+		k.w.TraceText(m, fmt.Sprintf("a snapshot replaces volume %s (%s)", f.volume.Name, f.volume.UID))
+		world.Emit(k.w, Replaced{Machine: m, Volume: f.volume})
+		f.volume.Blocks.Replace(k.contentOf(data, f.volume.MiB))
+	}
+	return ""
+}
+
+// Describe implements world.Replicator.
+func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
+	if f := k.find(m, r.Uid); f != nil {
+		r.Replication = f.volume.Blocks.Report()
+		for _, err := range []error{f.volume.Blocks.Error, f.failure} {
+			if err != nil {
+				r.Error = err.Error()
+			}
+		}
+		if fault, err := f.volume.Blocks.Fault(); err != nil {
+			r.Fault = fault
+			r.Error = err.Error()
+		}
+		if f.isLying {
+			f.falsify(r)
+		}
+	}
+}
+
+// IsWaiting implements world.Replicator.
+func (k *keeper) IsWaiting(g *world.Guest) (waits bool) {
+	for _, f := range k.files[g.Machine] {
+		if s := f.volume.Blocks.Session; f.guest() == g {
+			waits = s == nil || f.served != g || !s.Drain() || waits
+		}
+	}
+	return waits
+}

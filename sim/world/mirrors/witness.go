@@ -1,0 +1,65 @@
+package mirrors
+
+import (
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/blocks"
+)
+
+// The events of blocks.Witness.
+type (
+	// Opening precedes the first read of a session.
+	Opening struct {
+		world.External
+		Name, UID string
+		Writer    *blocks.Copy
+	}
+	// Acknowledged follows a flush that has made new writes durable.
+	Acknowledged struct {
+		world.External
+		Name, UID string
+		Writer    *blocks.Copy
+	}
+	// Closed follows the clean end of a session.
+	Closed struct {
+		world.External
+		Name, UID string
+		Writer    *blocks.Copy
+	}
+	// StreamAccepted follows the handshake of a mirror.
+	StreamAccepted struct {
+		world.External
+		Mirror *blocks.Copy
+	}
+	// Overwriting precedes a change of a sector that is not a write of the file's own guest.
+	Overwriting struct {
+		world.External
+		Name, UID string
+		blocks.Overwrite
+	}
+)
+
+// witness implements blocks.Witness for one volume.
+type witness struct {
+	w         *world.World
+	name, uid string
+}
+
+func (t witness) Opening(writer *blocks.Copy) {
+	world.Emit(t.w, Opening{Name: t.name, UID: t.uid, Writer: writer})
+}
+
+func (t witness) Acknowledged(writer *blocks.Copy) {
+	world.Emit(t.w, Acknowledged{Name: t.name, UID: t.uid, Writer: writer})
+}
+
+func (t witness) Closed(writer *blocks.Copy) {
+	world.Emit(t.w, Closed{Name: t.name, UID: t.uid, Writer: writer})
+}
+
+func (t witness) StreamAccepted(mirror *blocks.Copy) {
+	world.Emit(t.w, StreamAccepted{Mirror: mirror})
+}
+
+func (t witness) Overwriting(o blocks.Overwrite) {
+	world.Emit(t.w, Overwriting{Name: t.name, UID: t.uid, Overwrite: o})
+}

@@ -1,0 +1,154 @@
+package world
+
+import (
+	"fmt"
+	"strings"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/trace"
+)
+
+// Packet is a message in transit. Raft messages are frequent, and are not encoded, for speed.
+type Packet struct {
+	Encoded []byte
+	Msg     *core.Message // set for Raft messages
+	Sum     uint64        // checksum of msg
+	Sender  core.Sender
+	Key     string // that the recipient must have
+}
+
+// Size returns the approximate size of a packet in bytes.
+func (p *Packet) Size() int64 {
+	if p.Msg == nil {
+		return int64(len(p.Encoded))
+	}
+	n := 64 + len(p.Msg.Envelope.GetSnapshot())
+	for _, e := range p.Msg.Raft.GetEntries() {
+		n += 16 + len(e.Data)
+	}
+	return int64(n)
+}
+
+// newPacket returns a message as it leaves its sender.
+func newPacket(sender core.Sender, msg *core.Message) *Packet {
+	if msg.Raft != nil {
+		return &Packet{Msg: msg, Sum: checksumOf(msg), Sender: sender, Key: msg.Key}
+	}
+	return &Packet{Encoded: logv1.Encode(msg.Envelope), Sender: sender, Key: msg.Key}
+}
+
+// Input returns the recipient's own copy of the message.
+func (p *Packet) Input() core.Receive {
+	if p.Msg == nil {
+		in := core.Receive{Envelope: &logv1.Envelope{}}
+		if err := logv1.Decode(p.Encoded, in.Envelope); err != nil {
+			panic("sim: envelope does not unmarshal: " + err.Error())
+		}
+		return in
+	}
+	own := &struct { // one allocation
+		logv1.Envelope
+		m raftpb.Message
+	}{}
+	e, to := p.Msg.Envelope, &own.Envelope
+	to.ClusterId, to.Generation, to.From, to.To = e.ClusterId, e.Generation, e.From, e.To
+	to.Snapshot, to.Level, to.Address, to.ToStart = e.Snapshot, e.Level, e.Address, e.ToStart
+	copyInto(&own.m, p.Msg.Raft)
+	return core.Receive{Envelope: to, Raft: &own.m}
+}
+
+// copyInto makes c a copy of a message of Raft that its recipient may change. Only
+// the entries' data is shared.
+func copyInto(c, m *raftpb.Message) {
+	c.Type, c.To, c.From, c.Term, c.LogTerm, c.Index, c.Commit = m.Type, m.To, m.From, m.Term, m.LogTerm, m.Index, m.Commit
+	c.Vote, c.Reject, c.RejectHint, c.Context = m.Vote, m.Reject, m.RejectHint, m.Context
+	if m.Snapshot != nil {
+		c.Snapshot = proto.CloneOf(m.Snapshot)
+	}
+	if len(m.Entries) > 0 {
+		c.Entries = make([]*raftpb.Entry, len(m.Entries))
+		own := make([]raftpb.Entry, len(m.Entries))
+		for i, e := range m.Entries {
+			own[i].Term, own[i].Index, own[i].Type, own[i].Data = e.Term, e.Index, e.Type, e.Data
+			c.Entries[i] = &own[i]
+		}
+	}
+}
+
+// checksumOf is a hash over all of a message of Raft.
+func checksumOf(msg *core.Message) uint64 {
+	var t trace.Trace
+	m := msg.Raft
+	t.AddUint(msg.Envelope.GetFrom()<<32 ^ msg.Envelope.GetTo())
+	t.AddBytes(msg.Envelope.Snapshot)
+	t.AddUint(uint64(m.GetType())<<32 ^ m.GetTo()<<16 ^ m.GetFrom())
+	t.AddUint(m.GetTerm())
+	t.AddUint(m.GetLogTerm())
+	t.AddUint(m.GetIndex())
+	t.AddUint(m.GetCommit())
+	t.AddUint(m.GetRejectHint())
+	t.AddUint(m.GetVote())
+	if m.GetReject() {
+		t.AddUint(1)
+	}
+	t.AddBytes(m.Context)
+	for _, e := range m.Entries {
+		t.AddUint(uint64(e.GetType())<<60 ^ e.GetTerm())
+		t.AddUint(e.GetIndex())
+		t.AddBytes(e.Data)
+	}
+	if meta := m.GetSnapshot().GetMetadata(); meta != nil {
+		t.AddUint(meta.GetIndex())
+		t.AddUint(meta.GetTerm())
+		for _, id := range meta.GetConfState().GetVoters() {
+			t.AddUint(id)
+		}
+		for _, id := range meta.GetConfState().GetLearners() {
+			t.AddUint(id)
+		}
+	}
+	return t.Hash
+}
+
+// KindAndLabel returns the class of a message, such as heartbeat or sync, and a description.
+func (p *Packet) KindAndLabel() (kind, label string) {
+	if p.Msg == nil {
+		env := &logv1.Envelope{}
+		if proto.Unmarshal(p.Encoded, env) != nil {
+			return "other", "an envelope that does not decode"
+		}
+		switch env.GetBody().(type) {
+		case *logv1.Envelope_Sync:
+			kind = "sync"
+		case *logv1.Envelope_Grant:
+			kind = "grant"
+		default:
+			kind = "other"
+		}
+		return kind, trace.DescribeEnvelope(env)
+	}
+	m := p.Msg.Raft
+	name := strings.TrimPrefix(m.GetType().String(), "Msg")
+	label = fmt.Sprintf("%s, term %d, index %d, commit %d", name, m.GetTerm(), m.GetIndex(), m.GetCommit())
+	if n := len(m.Entries); n > 0 {
+		label += fmt.Sprintf(", %d entries", n)
+	}
+	if m.GetReject() {
+		label += ", rejects"
+	}
+	switch {
+	case strings.HasPrefix(name, "Heartbeat"):
+		kind = "heartbeat"
+	case strings.HasPrefix(name, "App"), strings.HasPrefix(name, "Snap"):
+		kind = "log"
+	case strings.Contains(name, "Vote"):
+		kind = "vote"
+	default:
+		kind = "other"
+	}
+	return kind, label
+}

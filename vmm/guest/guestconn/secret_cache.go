@@ -1,0 +1,124 @@
+package guestconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// This file gets the values of a VM's secrets from the servers, and keeps them in the memory of its host.
+//
+// No value is written to a file. A VM can therefore restart while no server responds, but only as long as the daemon runs.
+
+// FetchSecret returns the value of a secret for the VM with a uid.
+type FetchSecret func(ctx context.Context, uid, name string) ([]byte, error)
+
+// ErrSecretDenied is the error of a Fetch that the servers have refused.
+var ErrSecretDenied = errors.New("this host does not run a VM that uses the secret")
+
+// How long a start waits for the servers: if it has no value, and if it has that of an earlier start.
+const (
+	firstFetchTimeout = 30 * time.Second
+	refreshTimeout    = 5 * time.Second
+)
+
+// SecretCache has the values of one VM. The methods may be called concurrently.
+type SecretCache struct {
+	uid   string
+	fetch FetchSecret
+	log   *slog.Logger
+
+	mu     sync.Mutex
+	values map[string][]byte
+}
+
+// NewSecretCache returns an empty cache. With a nil fetch, each value is denied.
+func NewSecretCache(uid string, fetch FetchSecret, log *slog.Logger) *SecretCache {
+	if fetch == nil {
+		fetch = func(context.Context, string, string) ([]byte, error) { return nil, ErrSecretDenied }
+	}
+	return &SecretCache{uid: uid, fetch: fetch, log: log, values: map[string][]byte{}}
+}
+
+// Refresh gets the present values for a start, and drops all others. If no server returns a value, the previous one stays.
+func (c *SecretCache) Refresh(ctx context.Context, mounts []*logv1.SecretMount) error {
+	c.mu.Lock()
+	maps.DeleteFunc(c.values, func(name string, _ []byte) bool {
+		return !slices.ContainsFunc(mounts, func(m *logv1.SecretMount) bool { return m.Secret == name })
+	})
+	c.mu.Unlock()
+	brief, cancelBrief := context.WithTimeout(ctx, refreshTimeout)
+	defer cancelBrief()
+	for _, m := range mounts {
+		if c.value(m.Secret) == nil {
+			continue
+		}
+		value, err := c.fetch(brief, c.uid, m.Secret)
+		if err != nil {
+			c.log.Warn("failed to get a secret; the VM gets the value of its last start", "uid", c.uid, "secret", m.Secret, "err", err)
+			continue
+		}
+		c.mu.Lock()
+		c.values[m.Secret] = value
+		c.mu.Unlock()
+	}
+	ctx, cancel := context.WithTimeout(ctx, firstFetchTimeout)
+	defer cancel()
+	_, err := c.Get(ctx, mounts)
+	return err
+}
+
+// Get returns the secrets for a guest's agent. Get fetches the missing values, with retries until ctx ends or the servers refuse.
+func (c *SecretCache) Get(ctx context.Context, mounts []*logv1.SecretMount) (list []agent.Secret, err error) {
+	for _, m := range mounts {
+		if err := c.ensure(ctx, m.Secret); err != nil {
+			return nil, fmt.Errorf("get the secret %s: %w", m.Secret, err)
+		}
+		mode, _ := bootspec.SecretMode(m)
+		list = append(list, agent.Secret{
+			Name: m.Secret, Value: c.value(m.Secret), Variable: m.Variable, Path: bootspec.SecretPath(m), UID: m.Uid, GID: m.Gid, Mode: mode,
+		})
+	}
+	return list, nil
+}
+
+func (c *SecretCache) value(name string) []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.values[name]
+}
+
+func (c *SecretCache) ensure(ctx context.Context, name string) (failure error) {
+	for pause := 200 * time.Millisecond; c.value(name) == nil; pause = min(2*pause, 10*time.Second) {
+		value, err := c.fetch(ctx, c.uid, name)
+		if err == nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if c.values[name] == nil { // a start may have fetched a newer one
+				c.values[name] = value
+			}
+			return nil
+		}
+		if errors.Is(err, ErrSecretDenied) {
+			return err
+		}
+		if failure == nil || ctx.Err() == nil {
+			failure = err
+		}
+		select {
+		case <-ctx.Done():
+			return failure
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}

@@ -1,0 +1,139 @@
+package kernel
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+
+	"golang.org/x/net/bpf"
+	"golang.org/x/sys/unix"
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/blixard/blixard/vmm/network/gateway"
+)
+
+// This file probes for an address on an Ethernet link, and announces it. IPv4 uses ARP (RFC 5227), and
+// IPv6 neighbour discovery (RFC 4861 and 4862).
+
+// neighborConn is a packet socket for one address on one link. The host's firewall does not affect it.
+type neighborConn struct {
+	// Link is the interface as it was at Open.
+	Link    net.Interface
+	address netip.Addr
+	socket  *os.File
+}
+
+// openNeighborConn requires CAP_NET_RAW.
+func openNeighborConn(link net.Interface, address netip.Addr) (*neighborConn, error) {
+	if len(link.HardwareAddr) != header.EthernetAddressSize {
+		return nil, fmt.Errorf("%s is not an Ethernet interface", link.Name)
+	}
+	c := &neighborConn{Link: link, address: address}
+	program, err := bpf.Assemble(c.answerFilter())
+	if err != nil {
+		return nil, err
+	}
+	var filter []unix.SockFilter
+	for _, i := range program {
+		filter = append(filter, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
+	if err != nil {
+		return nil, fmt.Errorf("open a packet socket: %w", err)
+	}
+	c.socket = os.NewFile(uintptr(fd), "packet socket")
+	if err := errors.Join(
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16(c.etherType()), Ifindex: link.Index}),
+	); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}
+
+// Close also ends ReadAnswer.
+func (c *neighborConn) Close() error { return c.socket.Close() }
+
+// Probe asks the machine that has the address for an answer. The packet has no source address, so no cache changes.
+func (c *neighborConn) Probe() error {
+	if c.address.Is4() {
+		return c.sendARP(netip.IPv4Unspecified())
+	}
+	group := header.SolicitedNodeAddr(tcpip.AddrFrom16(c.address.As16()))
+	return c.sendICMP(netip.IPv6Unspecified(), group, header.ICMPv6NeighborSolicit, slices.Concat(make([]byte, 4), c.address.AsSlice()))
+}
+
+// Announce makes all neighbours send the packets for the address to this link's MAC address.
+func (c *neighborConn) Announce() error {
+	if c.address.Is4() {
+		return c.sendARP(c.address)
+	}
+	const override, targetLinkLayerAddress = 0x20, 2
+	body := slices.Concat([]byte{override, 0, 0, 0}, c.address.AsSlice(), []byte{targetLinkLayerAddress, 1}, c.Link.HardwareAddr)
+	return c.sendICMP(c.address, header.IPv6AllNodesMulticastAddress, header.ICMPv6NeighborAdvert, body)
+}
+
+// ReadAnswer waits for a packet whose sender states that it has the address, and returns the sender's MAC address.
+// The sender can be another interface of this machine.
+func (c *neighborConn) ReadAnswer() (net.HardwareAddr, error) {
+	for frame := make(header.Ethernet, header.EthernetMinimumSize); ; {
+		if _, err := c.socket.Read(frame); !errors.Is(err, unix.ENETDOWN) { // the socket works again when the link is up
+			return net.HardwareAddr(frame.SourceAddress()), err
+		}
+	}
+}
+
+func (c *neighborConn) sendARP(sender netip.Addr) error {
+	request := make(header.ARP, header.ARPSize)
+	request.SetIPv4OverEthernet()
+	request.SetOp(header.ARPRequest)
+	copy(request.HardwareAddressSender(), c.Link.HardwareAddr)
+	copy(request.ProtocolAddressSender(), sender.AsSlice())
+	copy(request.ProtocolAddressTarget(), c.address.AsSlice())
+	return c.send(header.EthernetBroadcastAddress, request)
+}
+
+func (c *neighborConn) sendICMP(from netip.Addr, group tcpip.Address, kind header.ICMPv6Type, body []byte) error {
+	return c.send(header.EthernetAddressFromMulticastIPv6Address(group), gateway.ICMPPacket(from, netip.AddrFrom16(group.As16()), byte(kind), body))
+}
+
+func (c *neighborConn) send(to tcpip.LinkAddress, packet []byte) error {
+	_, err := c.socket.Write(slices.Concat([]byte(to), c.Link.HardwareAddr, c.etherType(), packet))
+	return err
+}
+
+// etherType returns the protocol of the socket's frames, in network byte order.
+func (c *neighborConn) etherType() []byte {
+	if c.address.Is4() {
+		return binary.BigEndian.AppendUint16(nil, unix.ETH_P_ARP)
+	}
+	return binary.BigEndian.AppendUint16(nil, unix.ETH_P_IPV6)
+}
+
+// answerFilter passes the Ethernet header of an ARP packet from the address, or of an advertisement for it. A frame
+// for another host is dropped, because that includes the frames of VLANs that this machine is not in.
+func (c *neighborConn) answerFilter() (program []bpf.Instruction) {
+	const drop = 0
+	require := func(load bpf.Instruction, test bpf.JumpTest, value uint32) {
+		program = append(program, load, bpf.JumpIf{Cond: test, Val: value, SkipTrue: 1}, bpf.RetConstant{Val: drop})
+	}
+	require(bpf.LoadExtension{Num: bpf.ExtType}, bpf.JumpNotEqual, unix.PACKET_OTHERHOST)
+	offset := uint32(header.EthernetMinimumSize + 14) // of ARP's sender address
+	if c.address.Is6() {
+		const icmp = header.EthernetMinimumSize + header.IPv6MinimumSize
+		require(bpf.LoadAbsolute{Off: header.EthernetMinimumSize + header.IPv6NextHeaderOffset, Size: 1}, bpf.JumpEqual, unix.IPPROTO_ICMPV6)
+		require(bpf.LoadAbsolute{Off: header.EthernetMinimumSize + 7, Size: 1}, bpf.JumpEqual, header.NDPHopLimit) // no router has forwarded it
+		require(bpf.LoadAbsolute{Off: icmp, Size: 1}, bpf.JumpEqual, uint32(header.ICMPv6NeighborAdvert))
+		offset = icmp + 8
+	}
+	for word := range slices.Chunk(c.address.AsSlice(), 4) {
+		require(bpf.LoadAbsolute{Off: offset, Size: 4}, bpf.JumpEqual, binary.BigEndian.Uint32(word))
+		offset += 4
+	}
+	return append(program, bpf.RetConstant{Val: header.EthernetMinimumSize})
+}

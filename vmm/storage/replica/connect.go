@@ -1,0 +1,139 @@
+package replica
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// Unconnected returns the mirrors that the caller should connect to.
+func (w *Writer) Unconnected() (peers []*logv1.CopyPeer) {
+	for _, l := range w.links {
+		if w.needsStream(l) {
+			peers = append(peers, l.peer)
+		}
+	}
+	return peers
+}
+
+func (w *Writer) needsStream(l *link) bool {
+	isActive := w.phase >= reconciling && w.phase <= closing
+	return isActive && !l.up && !l.peer.Retiring && l.newer == nil
+}
+
+// Connected begins a stream to a mirror, with the result of Receiver.Accept. The label is untrusted, but has passed
+// DecodeLabel. If the result is false, the caller closes the connection.
+func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
+	l := w.linkTo(id)
+	if l == nil || !w.needsStream(l) {
+		return false
+	}
+	defer w.step()
+	if !w.isAsLeft(l, has) && !w.adopt(l, has) {
+		return false
+	}
+
+	l.up = true
+	l.wasWhole = !l.counted && !has.Partial
+	if l.counted {
+		w.send(l, Message{Kind: Adopt}, sent{})
+	} else {
+		w.send(l, Message{Kind: AdoptPartial}, sent{})
+	}
+	return true
+}
+
+// isAsLeft reports whether a mirror is as the last stream of this session has left it, so that the bitmaps are right.
+func (w *Writer) isAsLeft(l *link, has *logv1.CopyLabel) bool {
+	return l.adopted && w.isOfSession(has) && has.Mark >= l.mark
+}
+
+func (w *Writer) isOfSession(has *logv1.CopyLabel) bool {
+	return CompareEpochs(has.Session, w.order.Epoch) == 0
+}
+
+// adopt finds the chunks in which a mirror may differ, from its label. The result is false if the mirror must not be
+// changed now: it is newer than the writer, or it must leave the set first.
+func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
+	l.adopted = false
+	l.checkpoint = nil
+	// Flushes have relied on this mirror, and it has lost some of them.
+	if l.counted && w.hasOpened {
+		l.drop()
+		return false
+	}
+	if w.isNewer(l, has) && !mutant.On("RollbackUnnoticed") && !mutant.On("NewerMirrorIgnored") {
+		l.newer = has.Confirmed
+		return false
+	}
+
+	areLogsComplete := w.areLogsComplete(l, has)
+	l.unknown.clear()
+	if areLogsComplete {
+		l.unknown.addLogged(w.label.Log)
+		if !mutant.On("MirrorsLogIgnored") {
+			l.unknown.addLogged(has.Log)
+		}
+	} else {
+		l.unknown.add(0, w.config.Size)
+	}
+
+	// After a crash, a mirror in the set differs only by writes that no guest was told are durable. Either version of
+	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
+	hasConfirmedWrites := !has.Partial && !isBefore(has.Checkpoint, w.label.Confirmed)
+	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled
+	mayStay := hasConfirmedWrites && isQuick
+	if l.counted && !mayStay {
+		l.drop()
+		return false
+	}
+
+	if mutant.On("WholeDiskReconciled") {
+		l.unknown.add(0, w.config.Size)
+	}
+	l.adopted = true
+	l.mark = 0
+	if w.isOfSession(has) {
+		l.mark = has.Mark
+	}
+	// A mirror that has never been complete has nothing that is worth saving.
+	l.isInDoubt = !areLogsComplete && has.Checkpoint != nil
+	l.resetProgress(w.now)
+	return true
+}
+
+// isInHistory reports whether a checkpoint in a mirror's label is one that the writer's file has had, or includes.
+//
+// The writer's own checkpoint can't tell that. It grows with each session, also on a file that has gone back in time.
+// So the measure is the last checkpoint that the writer had while the mirror could get them.
+func (w *Writer) isInHistory(l *link, checkpoint *logv1.Checkpoint) bool {
+	switch {
+	case CompareEpochs(checkpoint.GetEpoch(), w.order.Epoch) == 0:
+		return !isBefore(w.label.Checkpoint, checkpoint)
+	case !l.peer.InSync && l.peer.LeftAt != nil:
+		return !isBefore(l.peer.LeftAt, checkpoint)
+	}
+	return !isBefore(w.base, checkpoint)
+}
+
+// isNewer reports whether a mirror has confirmed writes that the writer lacks. Then the writer's file, or that of an
+// earlier writer, has gone back in time.
+func (w *Writer) isNewer(l *link, has *logv1.CopyLabel) bool {
+	// A user has given up such writes, or this session has examined the mirror before.
+	if l.peer.Superseded || w.isOfSession(has) {
+		return false
+	}
+	// No honest mirror has this, and the cluster would not accept it.
+	if CompareEpochs(has.Confirmed.GetEpoch(), w.order.Epoch) >= 0 {
+		return false
+	}
+	return !w.isInHistory(l, has.Confirmed)
+}
+
+// areLogsComplete reports whether the activity logs of the writer and of a mirror have all writes that only one of them has.
+func (w *Writer) areLogsComplete(l *link, has *logv1.CopyLabel) bool {
+	own, other := w.label.Log.GetSince(), has.Log.GetSince()
+	if l.peer.Superseded || own == nil || other == nil {
+		return false
+	}
+	return !isBefore(has.Checkpoint, own) && w.isInHistory(l, other)
+}

@@ -1,0 +1,289 @@
+package replica
+
+import (
+	"math/bits"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// link is what a writer records about one mirror.
+type link struct {
+	peer *logv1.CopyPeer
+
+	counted      bool // flushes wait for the copy
+	countedSince int64
+	dropping     bool   // the copy is counted, and must leave the set
+	joinAt       uint64 // the Add waits until whole has reached this number
+	mayJoinAt    int64  // the copy is not counted before this time
+	strikes      int    // recent drops for a missed deadline
+	failures     int    // streams that have ended since the copy last answered a flush
+
+	whole      uint64            // the copy has durably all writes up to this number
+	checkpoint *logv1.Checkpoint // the copy has stored this one, in this session
+	mark       uint64            // the copy has stored this one
+	newer      *logv1.Checkpoint // the copy has confirmed this one, and the writer lacks it; usually nil
+
+	adopted bool     // the bitmaps describe the copy, if its label has this session and mark
+	dirty   chunkSet // chunks to send
+	unknown chunkSet // chunks to compare
+	blocked chunkSet // chunks that the copy lacks, and that the writer has failed to read
+	// The blocked chunks are read again at retryAt. retryDelay has led to that time, and is 0 after a complete catch-up.
+	retryAt, retryDelay int64
+	// isInDoubt is set if the logs don't tell in which chunks the copy may rightly differ.
+	isInDoubt bool
+
+	stream
+	silentSince int64 // the last answer, or the start of the wait for one
+	progress
+	scrub *scrub // nil: none
+}
+
+// stream is the state of one connection to a mirror.
+type stream struct {
+	up         bool
+	wasWhole   bool // the copy was outside the set and not partial when the stream began
+	unanswered []sent
+	// unmarked has the changes and comparisons that were answered after the last flush with a mark. A power cut may
+	// undo them, and so may a disk that goes back in time without showing it.
+	unmarked []sent
+
+	catchingUp int // unanswered messages of the catch-up
+	checks     int // the Checks among them
+	flushes    int // unanswered flushes
+
+	flushedAt       uint64 // the number of the last flush that was sent after all missing data
+	wasFlushedWhole bool   // such a flush has been answered
+	hasLabel        bool   // the writer's label has been sent, at the number labelAt
+	labelAt         uint64
+
+	flow
+}
+
+// origin is why a message was sent.
+type origin uint8
+
+const (
+	fromProtocol origin = iota
+	fromGuest
+	fromCatchUp
+	fromScrub
+)
+
+// sent is a message without its data.
+type sent struct {
+	origin         origin
+	kind           Kind
+	offset, length uint64
+	bytes          uint64
+	at             int64
+
+	isNewRegion bool   // the mirror must store its label before this write
+	fetch       *fetch // for a Fetch
+	scrub       *scrub // with fromScrub
+
+	// These fields are for flushes.
+	number     uint64            // the flush follows all missing data, and covers the writes up to this number; 0: it doesn't
+	mark       uint64            // 0: none
+	checkpoint *logv1.Checkpoint // with a mark
+	covers     load
+}
+
+func (l *link) isInSync() bool { return l.peer.InSync && !l.dropping }
+
+func (l *link) awaitsAnswer() bool { return len(l.unanswered) > 0 }
+
+// lacksNothing reports whether the copy is equal to the writer's once it has processed its stream.
+func (l *link) lacksNothing() bool {
+	return l.dirty.isEmpty() && l.unknown.isEmpty() && l.blocked.isEmpty() && l.checks == 0
+}
+
+// lacks is the opposite of lacksNothing, for one range.
+func (l *link) lacks(offset, length uint64) bool {
+	if l.dirty.overlaps(offset, length) || l.unknown.overlaps(offset, length) || l.blocked.overlaps(offset, length) {
+		return true
+	}
+	return slices.ContainsFunc(l.unanswered, func(s sent) bool {
+		return s.kind == Check && overlaps(s.offset, s.length, offset, length)
+	})
+}
+
+func (l *link) isBusy() bool {
+	isAtRest := l.up && l.isInSync() && l.lacksNothing()
+	return !isAtRest || l.awaitsAnswer() || l.strikes > 0 || l.scrub != nil
+}
+
+func (w *Writer) linkTo(id *logv1.CopyID) *link {
+	if i := slices.IndexFunc(w.links, func(l *link) bool { return SameCopy(l.peer.Id, id) }); i >= 0 {
+		return w.links[i]
+	}
+	return nil
+}
+
+func (w *Writer) addLink(peer *logv1.CopyPeer) {
+	l := &link{
+		counted:      peer.InSync,
+		countedSince: w.now,
+		silentSince:  w.now,
+		dirty:        newChunkSet(w.config),
+		unknown:      newChunkSet(w.config),
+		blocked:      newChunkSet(w.config),
+	}
+	l.unknown.add(0, w.config.Size)
+	l.resetProgress(w.now)
+	w.setPeer(l, peer)
+	w.links = append(w.links, l)
+}
+
+// setPeer follows the order for one mirror.
+func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
+	l.peer = peer
+	if peer.Retiring {
+		l.drop()
+	}
+
+	if peer.Verification == nil || !peer.InSync {
+		l.scrub = nil
+	} else if l.scrub == nil || l.scrub.order.Id != peer.Verification.Id {
+		l.scrub = newScrub(w.config, peer.Verification)
+	}
+}
+
+// Disconnected ends the stream to a mirror. The caller must pass no more of its answers.
+func (w *Writer) Disconnected(id *logv1.CopyID) {
+	if l := w.linkTo(id); l != nil {
+		w.hangUp(l)
+		w.step()
+	}
+}
+
+// hangUp ends a stream. All that the copy may lose returns to the bitmaps.
+func (w *Writer) hangUp(l *link) {
+	if !l.up {
+		return
+	}
+	unanswered := l.unanswered
+	uncertain := slices.Concat(l.unmarked, unanswered)
+	if len(unanswered) == 0 {
+		l.silentSince = w.now
+	}
+	l.stream = stream{}
+	w.effects.HangUp(l.peer.Id)
+
+	l.failures++
+	if l.failures >= maxFailures {
+		l.dropAsUnreliable()
+	}
+
+	for _, s := range uncertain {
+		switch s.kind {
+		case Check:
+			l.unknown.add(s.offset, s.length)
+		case Write, Replace:
+			l.dirty.add(s.offset, s.length)
+		case Verify, Repair:
+			s.scrub.unverified.add(s.offset, s.length)
+		}
+	}
+	for _, s := range unanswered {
+		if s.kind == Verify {
+			s.scrub.isWaiting = false
+		}
+		if s.kind == Fetch {
+			w.askNextSource(s.fetch)
+		}
+	}
+}
+
+func (w *Writer) send(l *link, m Message, s sent) {
+	if !l.awaitsAnswer() {
+		l.silentSince = w.now
+	}
+	s.kind = m.Kind
+	s.offset = m.Offset
+	s.length = m.Length
+	s.bytes = uint64(len(m.Data)) + messageCost
+	s.at = w.now
+
+	l.unanswered = append(l.unanswered, s)
+	l.flow.noteSent(s, w.config.Chunk)
+	w.effects.Send(l.peer.Id, m)
+}
+
+// Acked handles the next answer of a mirror, which is untrusted.
+func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
+	l := w.linkTo(id)
+	if l == nil || !l.up {
+		return
+	}
+	defer w.step()
+	if !l.awaitsAnswer() || !w.isAnswerTo(l.unanswered[0], ack) {
+		w.hangUp(l)
+		return
+	}
+
+	s := l.unanswered[0]
+	l.unanswered = l.unanswered[1:]
+	l.flow.noteAnswered(s)
+	l.silentSince = w.now
+	if s.origin == fromCatchUp {
+		l.catchingUp--
+	}
+
+	switch s.kind {
+	case Write, Replace, Repair:
+		if !mutant.On("CachedWriteTrusted") {
+			l.unmarked = append(l.unmarked, s)
+		}
+	case Check:
+		l.checks--
+		l.dirty.addMask(s.offset, ack.Differing|ack.Unreadable)
+		if !mutant.On("CachedCheckTrusted") {
+			l.unmarked = append(l.unmarked, s)
+		}
+	case Verify:
+		s.scrub.noteAnswer(s.offset, ack)
+	case Fetch:
+		w.noteFetched(s.fetch, ack)
+	case Flush, FlushWhole:
+		l.noteFlushed(s)
+	}
+	if ack.Unreadable != 0 && s.kind != Fetch {
+		w.noteHealed(l.peer.Id)
+	}
+	l.noteProgress(w.now)
+}
+
+// isAnswerTo reports whether an answer is valid for a message.
+func (w *Writer) isAnswerTo(s sent, ack Ack) bool {
+	chunks := (s.length + w.config.Chunk - 1) / w.config.Chunk
+	if ack.Kind != s.kind || uint64(bits.Len64(ack.Differing|ack.Unreadable)) > chunks {
+		return false
+	}
+	if s.kind == Fetch {
+		return len(ack.Data) == 0 || uint64(len(ack.Data)) == s.length
+	}
+	isComparison := s.kind == Check || s.kind == Verify
+	return len(ack.Data) == 0 && (isComparison || ack.Unreadable == 0)
+}
+
+func (l *link) noteFlushed(s sent) {
+	l.flushes--
+	l.failures = 0
+	l.flow.noteSynced(s.covers)
+
+	if s.number != 0 {
+		l.whole = s.number
+		l.wasFlushedWhole = true
+		l.retryDelay = 0
+	}
+	if s.mark != 0 {
+		l.mark = s.mark
+		l.unmarked = l.unmarked[:0]
+	}
+	if s.mark != 0 && s.kind == FlushWhole {
+		l.checkpoint = s.checkpoint
+		l.isInDoubt = false
+	}
+}

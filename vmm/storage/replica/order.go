@@ -1,0 +1,39 @@
+package replica
+
+import (
+	"cmp"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// CompareEpochs orders two epochs. Nil is before all others.
+func CompareEpochs(a, b *logv1.Incarnation) int {
+	return cmp.Or(cmp.Compare(a.GetGeneration(), b.GetGeneration()), cmp.Compare(a.GetIndex(), b.GetIndex()))
+}
+
+// SameCopy reports whether two ids name the same file.
+func SameCopy(a, b *logv1.CopyID) bool {
+	return a.GetNodeId() == b.GetNodeId() && (a.GetCopy() == b.GetCopy() || mutant.On("AddByHost"))
+}
+
+// NeedsSession reports whether a copy must join the set, leave it, be verified, or show that it works again. The
+// writer's host then runs a session, even without a guest.
+func NeedsSession(o *logv1.ReplicationOrder) bool {
+	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool {
+		mustJoin := !p.InSync && !p.Retiring
+		mustLeave := p.InSync && p.Retiring
+		mustBeVerified := p.InSync && p.Verification != nil
+		return mustJoin || mustLeave || mustBeVerified || p.Failing
+	})
+}
+
+// MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in the set, and
+// no session with that order proposes to add one. The result of MarkChanged must be stored first.
+func MayReplace(o *logv1.ReplicationOrder) bool {
+	if mutant.On("RestoreBesideMirror") {
+		return o.GetWriter()
+	}
+	return o.GetWriter() && !slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring })
+}

@@ -1,0 +1,213 @@
+package replica
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// scrub carries out a Verification. Its hashes travel in the stream of the writes, so both copies are compared at the
+// same point of their history while the guest continues. One message is under way at a time, because the guest's
+// flushes wait behind it.
+type scrub struct {
+	order      *logv1.Verification
+	total      uint64   // chunks
+	unverified chunkSet // to compare
+	toSend     chunkSet // to overwrite on the mirror
+	toFetch    chunkSet // to overwrite in the local file
+	differing  chunkSet // the result
+
+	isWaiting bool // for the answer to a Verify
+	fetching  int  // unanswered fetches
+	// The mirror and the local file must be durable up to these numbers before the result is reported.
+	lastRepair, lastLocalRepair uint64
+}
+
+func newScrub(config Config, order *logv1.Verification) *scrub {
+	s := &scrub{
+		order:      order,
+		unverified: newChunkSet(config),
+		toSend:     newChunkSet(config),
+		toFetch:    newChunkSet(config),
+		differing:  newChunkSet(config),
+	}
+	for _, e := range order.Extents {
+		s.unverified.add(e.GetOffset(), e.GetLength())
+	}
+	if len(order.Extents) == 0 {
+		s.unverified.add(0, config.Size)
+	}
+	s.total = s.unverified.count
+	return s
+}
+
+func (s *scrub) changesWriter() bool {
+	return s.order.Resolution == logv1.Resolution_RESOLUTION_KEEP_MIRROR
+}
+
+func (s *scrub) isUnderWay() bool { return s.isWaiting || s.fetching > 0 }
+
+func (s *scrub) hasWork() bool {
+	return s.isUnderWay() || !s.unverified.isEmpty() || !s.toSend.isEmpty() || !s.toFetch.isEmpty()
+}
+
+func (s *scrub) percent() uint32 {
+	return uint32(100 * (s.total - min(s.unverified.count, s.total)) / max(s.total, 1))
+}
+
+func (s *scrub) result(id *logv1.CopyID) *logv1.SetChange {
+	return &logv1.SetChange{
+		Kind:         logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED,
+		Id:           id,
+		Verification: s.order.Id,
+		Differences:  s.differing.extents(),
+	}
+}
+
+// repairsWriter reports whether the scrub of a mirror may still change the local file.
+func (l *link) repairsWriter() bool {
+	return l.scrub != nil && l.scrub.changesWriter() && l.scrub.hasWork() && l.isInSync()
+}
+
+func (w *Writer) isScrubDone(l *link) bool {
+	s := l.scrub
+	return s != nil && !s.hasWork() && l.whole >= s.lastRepair && w.synced >= s.lastLocalRepair
+}
+
+// mayScrub reports whether the scrub of a mirror may take its next step.
+func (w *Writer) mayScrub(l *link) bool {
+	s := l.scrub
+	if s == nil || s.isUnderWay() || !s.hasWork() {
+		return false
+	}
+	// Any other mirror may rightly differ.
+	if !l.up || !l.isInSync() || !l.lacksNothing() {
+		return false
+	}
+
+	if s.changesWriter() && w.phase == reconciling {
+		return true // the guest waits, so no rate applies
+	}
+	// A guest's cache would not match its disk any more.
+	if s.changesWriter() && w.config.HasGuest {
+		return false
+	}
+	return w.phase == open && w.allowance > 0 && w.hasBackgroundRoom(l)
+}
+
+// continueScrub takes steps until one waits for the mirror.
+func (w *Writer) continueScrub(l *link) {
+	for w.mayScrub(l) {
+		switch s := l.scrub; {
+		case !s.toSend.isEmpty():
+			w.repairMirror(l, s)
+		case !s.toFetch.isEmpty():
+			w.repairWriter(l, s)
+		default:
+			w.verifyNext(l, s)
+		}
+	}
+}
+
+// verifyNext sends the hashes of the next chunks, as the local disk has them.
+func (w *Writer) verifyNext(l *link, s *scrub) {
+	offset, length := s.unverified.takeRun(w.config.Run)
+	w.file.DropCache(offset, length)
+	runs := w.read(offset, length, func(offset, length uint64) { w.healForScrub(s, offset, length) })
+	w.file.DropCache(offset, length) // a scrub would otherwise displace what guests have cached
+	if len(runs) == 0 {
+		return
+	}
+
+	for _, later := range runs[1:] {
+		s.unverified.add(later.offset, later.length)
+	}
+	r := runs[0]
+	s.isWaiting = true
+	w.allowance -= int64(len(r.data))
+	m := Message{Kind: Verify, Offset: r.offset, Length: r.length, Data: hashChunks(r.data, r.length, w.config.Chunk)}
+	w.send(l, m, sent{origin: fromScrub, scrub: s})
+}
+
+// healForScrub verifies an unreadable chunk of the local file again after it is healed. Otherwise the chunk is a difference.
+func (w *Writer) healForScrub(s *scrub, offset, length uint64) {
+	s.fetching++
+	w.heal(offset, length, func(isHealed bool) {
+		s.fetching--
+		if isHealed {
+			s.unverified.add(offset, length)
+			s.lastLocalRepair = w.syncFile()
+		} else {
+			s.differing.add(offset, length)
+		}
+	})
+}
+
+// noteAnswer handles the answer to the Verify of the chunks at an offset.
+func (s *scrub) noteAnswer(offset uint64, ack Ack) {
+	s.isWaiting = false
+	s.toSend.addMask(offset, ack.Unreadable)
+
+	differing := ack.Differing &^ ack.Unreadable
+	switch s.order.Resolution {
+	case logv1.Resolution_RESOLUTION_KEEP_WRITER:
+		s.toSend.addMask(offset, differing)
+	case logv1.Resolution_RESOLUTION_KEEP_MIRROR:
+		s.toFetch.addMask(offset, differing)
+	default:
+		if mutant.On("ScrubDropsResult") {
+			differing &= 1
+		}
+		s.differing.addMask(offset, differing)
+	}
+}
+
+// repairMirror sends the writer's version of the next chunks.
+func (w *Writer) repairMirror(l *link, s *scrub) {
+	for _, r := range w.readRun(&s.toSend, w.dataRun(l), s.differing.add) {
+		w.allowance -= int64(len(r.data))
+		w.send(l, Message{Kind: Repair, Offset: r.offset, Length: r.length, Data: r.data}, sent{origin: fromScrub, scrub: s})
+		s.lastRepair = w.nextNumber()
+	}
+}
+
+// repairWriter replaces the next chunks of the local file with the mirror's version. No guest has read them.
+func (w *Writer) repairWriter(l *link, s *scrub) {
+	f := &fetch{accepts: func(source *link) bool { return source == l }}
+	f.offset, f.length = s.toFetch.takeRun(w.dataRun(l))
+	f.done = func(data []byte) {
+		s.fetching--
+		isCancelled := l.scrub != s
+		isReadByGuest := w.hasOpened && w.config.HasGuest
+		if data == nil && l.up { // the mirror can't read what it has just compared, and a retry might never end
+			s.differing.add(f.offset, f.length)
+			return
+		}
+		if data == nil || isCancelled || isReadByGuest || w.phase > closing {
+			s.unverified.add(f.offset, f.length)
+			return
+		}
+
+		if err := w.replaceLocally(f.offset, data); err != nil {
+			w.Fail(err)
+			return
+		}
+		s.lastLocalRepair = w.syncFile()
+	}
+	s.fetching++
+	w.startFetch(f)
+}
+
+// replaceLocally saves a range of the local file, and overwrites it. The range is not logged: see Repair.
+func (w *Writer) replaceLocally(offset uint64, data []byte) error {
+	length := uint64(len(data))
+	if err := checkSize(w.file, w.label); err != nil {
+		return err
+	}
+	if mutant.On("WriterRepairNotSaved") {
+		return w.file.Write(offset, length, data)
+	}
+	if err := saveLoser(w.file, offset, length, data, w.config.Block); err != nil {
+		return err
+	}
+	return w.file.Write(offset, length, data)
+}

@@ -1,0 +1,404 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// Effects are the outputs of a Writer. No method may call the Writer.
+type Effects interface {
+	// Send appends a message to the stream to a mirror. Data may be those of the caller of Writer.Write.
+	Send(*logv1.CopyID, Message)
+	// HangUp closes that stream. The caller must pass no more of its answers.
+	HangUp(*logv1.CopyID)
+	// Sync starts to make the local file durable. Writer.Synced follows with the number, or Writer.Fail.
+	Sync(number uint64)
+	// Propose replaces the proposal that the host reports to the cluster. Nil withdraws it.
+	Propose(*logv1.SetChange)
+	// Open permits the guest's reads and writes.
+	Open()
+	// Complete answers the Writer.Flush with that id.
+	Complete(id uint64)
+	// Fetched answers the Writer.Fetch with that id. Data are nil if no in-sync copy has delivered them.
+	Fetched(id uint64, data []byte)
+	// End is the last effect. The error is nil after Writer.Close. Unanswered flushes and fetches must stay so.
+	End(error)
+}
+
+// The reasons for the end of a session, beside those of Fault and errors of the file.
+var (
+	ErrDeposed = errors.New("this copy is not the writer of the volume any more")
+	ErrPartial = errors.New("this copy of the volume is only partly caught up")
+)
+
+type phase uint8
+
+const (
+	awaitingEpoch phase = iota
+	syncing             // the local file, before the label names the session
+	reconciling         // the copies in the set
+	open
+	closing // waits for the last flush and the last checkpoint
+	closed  // waits until the mirrors have stored the last label
+	ended
+)
+
+// flush is a request that waits until all writes up to number are durable.
+type flush struct {
+	id, number uint64
+	since      int64
+}
+
+// Writer is one session of the host that has the right to write a volume. Times are nanoseconds of a monotonic clock.
+type Writer struct {
+	labelStore
+	config  Config
+	effects Effects
+	key     []byte
+	order   *logv1.ReplicationOrder
+	now     int64
+
+	phase      phase
+	phaseSince int64
+	hasOpened  bool
+	// base is the checkpoint of the local file when the session began.
+	base *logv1.Checkpoint
+
+	links    []*link
+	proposal *logv1.SetChange // for order.Version; may be nil
+
+	number    uint64 // counts the points in the order of writes that something waits for
+	synced    uint64 // the local file is durable up to this number
+	openAt    uint64 // the guest may begin when the copies in the set are durable up to this number
+	flushes   []flush
+	lastFlush uint64 // the number of the newest flush, or of Close
+	lastMark  uint64
+
+	own         ownFlow
+	checkpoints checkpoints
+	fetches     []*fetch
+	healed      []*logv1.CopyID
+	allowance   int64 // bytes that catch-ups and scrubs may use now
+}
+
+// NewWriter returns a session for a file with its stored label. No Receiver and no other Writer may have the file.
+// key is new for each session. Nothing happens before the first Update.
+func NewWriter(config Config, file File, label *logv1.CopyLabel, key []byte, effects Effects, now int64) *Writer {
+	return &Writer{
+		labelStore: labelStore{file: file, label: label},
+		config:     config,
+		effects:    effects,
+		key:        key,
+		now:        now,
+		base:       label.Checkpoint,
+		number:     1,
+		openAt:     1,
+	}
+}
+
+// Epoch returns the epoch of the session, or nil before it has one.
+func (w *Writer) Epoch() *logv1.Incarnation {
+	if w.phase == awaitingEpoch {
+		return nil
+	}
+	return w.order.Epoch
+}
+
+func (w *Writer) enter(p phase) {
+	w.phase = p
+	w.phaseSince = w.now
+}
+
+// Update passes the host's order for the volume. Orders may repeat, and an older one is ignored.
+func (w *Writer) Update(o *logv1.ReplicationOrder) {
+	isKnown := w.order != nil && o.GetGeneration() == w.order.Generation && o.GetVersion() <= w.order.Version
+	if w.phase == ended || isKnown {
+		return
+	}
+	if err := w.checkRight(o); err != nil {
+		w.Fail(err)
+		return
+	}
+
+	w.order = o
+	w.propose(nil) // the cluster has decided it, or the next step repeats it
+	switch {
+	case !w.owns(o):
+		w.propose(&logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN})
+	case w.phase == awaitingEpoch:
+		w.enter(syncing)
+		if mutant.On("NoSyncAtStart") {
+			w.Synced(w.number)
+			return
+		}
+		w.effects.Sync(w.number)
+	case w.phase > syncing:
+		w.updateLinks()
+		w.step()
+	}
+}
+
+// owns reports whether the epoch of an order is this session's.
+func (w *Writer) owns(o *logv1.ReplicationOrder) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
+
+// checkRight returns why the session can't continue with a new order, or nil.
+func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
+	isRestored := w.order != nil && o.GetGeneration() != w.order.Generation
+	if !o.GetWriter() || isRestored {
+		return ErrDeposed
+	}
+	if w.phase > awaitingEpoch && !w.owns(o) {
+		return ErrDeposed
+	}
+	// The file has been a mirror of a later session, whose order this host has not passed yet.
+	if w.phase == awaitingEpoch && w.owns(o) && CompareEpochs(o.Epoch, w.label.Epoch) <= 0 {
+		return ErrDeposed
+	}
+
+	size, err := w.file.Size()
+	if err != nil {
+		return err
+	}
+	if _, err := Fault(w.label, o, size); err != nil {
+		return err
+	}
+	if w.label.Partial {
+		return ErrPartial
+	}
+	return nil
+}
+
+// begin stores the label of the session, after the local file is durable.
+func (w *Writer) begin() {
+	w.enter(reconciling)
+	for _, peer := range w.order.Peers {
+		w.addLink(peer)
+	}
+
+	err := w.relabel(func(label *logv1.CopyLabel) {
+		label.Epoch = w.order.Epoch
+		label.Session = w.order.Epoch
+		label.Wrote = w.order.Epoch
+		label.Members = w.members()
+		label.SizeBytes = max(label.SizeBytes, w.config.Size)
+		label.Mark = 0
+	})
+	if err != nil {
+		w.Fail(err)
+	}
+}
+
+// CanWrite reports whether the guest may write length bytes now. The result changes only in other calls of the Writer.
+func (w *Writer) CanWrite(length uint64) bool {
+	if w.phase != open || !w.hasOwnRoom() {
+		return false
+	}
+	return !slices.ContainsFunc(w.links, func(l *link) bool { return w.getsWrites(l) && !w.hasRoom(l, length) })
+}
+
+// Write stores data at offset, or length zeros if data is nil. Write requires CanWrite(len(data)), and a range within
+// the volume. After an error the range has unknown content, and the session continues unless the file has shrunk.
+func (w *Writer) Write(offset, length uint64, data []byte) error {
+	if err := w.endIfShrunk(); err != nil {
+		return err
+	}
+	isNewRegion := !isLogged(w.label.Log, offset, length)
+	if mutant.On("DiscardNotLogged") && data == nil {
+		w.checkpoints.isNeeded = true
+		err := w.file.Write(offset, length, nil)
+		for _, l := range w.links {
+			l.dirty.add(offset, length)
+		}
+		return err
+	}
+	if err := w.logRange(offset, length, w.config.Region); err != nil {
+		return err
+	}
+	w.checkpoints.noteWrite(offset, length, w.config.Region)
+	w.outdateFetches(offset, length)
+	w.own.written += max(uint64(len(data)), w.config.Block)
+
+	err := w.file.Write(offset, length, data)
+	for _, l := range w.links {
+		if err == nil && w.getsWrites(l) {
+			m := Message{Kind: Write, Offset: offset, Length: length, Data: data}
+			w.send(l, m, sent{origin: fromGuest, isNewRegion: isNewRegion})
+		} else {
+			l.dirty.add(offset, length)
+		}
+		if l.blocked.overlaps(offset, length) { // the write may have replaced the bad block
+			l.retryAt = min(l.retryAt, w.now+minRetryDelay)
+		}
+	}
+	w.step()
+	return err
+}
+
+// endIfShrunk ends the session, and returns the reason, unless the local file has its size.
+func (w *Writer) endIfShrunk() error {
+	err := checkSize(w.file, w.label)
+	if err != nil {
+		w.Fail(err)
+	}
+	return err
+}
+
+// Flush requests Effects.Complete when all earlier writes are durable on all copies in the set. Flush requires
+// an open session. Flushes complete in order.
+func (w *Writer) Flush(id uint64) {
+	w.lastFlush = w.syncFile()
+	w.flushes = append(w.flushes, flush{id: id, number: w.lastFlush, since: w.now})
+	w.step()
+}
+
+// nextNumber returns a point after all writes so far.
+func (w *Writer) nextNumber() uint64 {
+	w.number++
+	return w.number
+}
+
+// syncFile starts to make all writes so far durable in the local file, and returns their number.
+func (w *Writer) syncFile() uint64 {
+	number := w.nextNumber()
+	w.own.noteRequested(number)
+	w.effects.Sync(number)
+	return number
+}
+
+// Synced reports that the Effects.Sync with a number has succeeded, and so have those before it.
+func (w *Writer) Synced(number uint64) {
+	if w.phase == ended || w.endIfShrunk() != nil {
+		return
+	}
+	w.synced = max(w.synced, number)
+	w.own.noteSynced(number)
+	if w.phase == syncing {
+		w.begin()
+	}
+	w.step()
+}
+
+// Close ends the session cleanly, after the guest's last request. Close waits like a flush.
+func (w *Writer) Close() {
+	switch {
+	case w.phase < reconciling:
+		w.Fail(nil)
+	case w.phase < closing:
+		w.enter(closing)
+		w.lastFlush = w.syncFile()
+		w.step()
+	}
+}
+
+// Fail ends the session at once, as after a failed sync of the local file.
+func (w *Writer) Fail(err error) {
+	if w.phase == ended {
+		return
+	}
+	w.propose(nil)
+	w.enter(ended)
+	for _, l := range w.links {
+		w.hangUp(l)
+	}
+	w.effects.End(err)
+}
+
+// Tick sets the time. The caller ticks about ten times a second, and after a stall first passes waiting answers.
+func (w *Writer) Tick(now int64) {
+	rate := int64(w.order.GetCatchUpBytesPerSecond())
+	elapsed := float64(min(now-w.now, second)) / float64(second)
+	w.allowance = min(w.allowance+int64(float64(rate)*elapsed), max(rate/4, 1))
+	w.now = now
+	w.own.meter.advance(now)
+
+	for _, l := range w.links {
+		l.meter.advance(now)
+		w.checkDeadlines(l)
+		w.watchProgress(l)
+		l.retryBlocked(now)
+	}
+	w.step()
+}
+
+// IsBusy reports whether the passing of time alone may make the session act. A caller that also ticks before each
+// other call may omit the ticks in between while the result is false.
+func (w *Writer) IsBusy() bool {
+	if w.phase < reconciling || w.phase == ended {
+		return false
+	}
+	return w.hasCheckpointWork() || slices.ContainsFunc(w.links, (*link).isBusy)
+}
+
+// HasOtherCopy reports whether a mirror is in the set, so that the VM could continue there.
+func (w *Writer) HasOtherCopy() bool {
+	return slices.ContainsFunc(w.order.GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
+}
+
+// step does all that is due.
+func (w *Writer) step() {
+	if w.phase == closed && !slices.ContainsFunc(w.links, (*link).awaitsAnswer) {
+		w.Fail(nil)
+	}
+	if w.phase < reconciling || w.phase > closing {
+		return
+	}
+
+	w.changeSet()
+	if w.phase == reconciling && (w.mayOpen() || mutant.On("OpenAtOnce")) {
+		w.enter(open)
+		w.hasOpened = true
+		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
+		w.effects.Open()
+	}
+	w.takeCheckpoints()
+	w.syncIfDue()
+	for _, l := range w.links {
+		w.feed(l)
+	}
+	w.changeSet()
+
+	for w.phase != ended && len(w.flushes) > 0 && w.isDurable(w.flushes[0].number) {
+		w.effects.Complete(w.flushes[0].id)
+		w.flushes = w.flushes[1:]
+	}
+	if w.phase == closing && w.isDurable(w.lastFlush) && w.hasLastCheckpoint() {
+		w.finishClose()
+	}
+}
+
+// mayOpen reports whether each copy in the set is durably equal to the local file, and no repair will change that file.
+func (w *Writer) mayOpen() bool {
+	return w.isDurable(w.openAt) && !slices.ContainsFunc(w.links, (*link).repairsWriter)
+}
+
+// isDurable reports whether all counted copies have durably all writes up to a number.
+func (w *Writer) isDurable(number uint64) bool { return w.synced >= number && w.isMirrored(number) }
+
+// isMirrored is isDurable without the local file.
+func (w *Writer) isMirrored(number uint64) bool {
+	return !slices.ContainsFunc(w.links, func(l *link) bool {
+		return l.counted && l.whole < number && !(mutant.On("AnswerBeforeDrop") && l.dropping) && !(mutant.On("OpenAddForgotten") && !l.peer.InSync)
+	})
+}
+
+// finishClose stores the last label, and passes it to the equal copies. If those are all, the activity logs end empty.
+func (w *Writer) finishClose() {
+	if err := w.storeLastLabel(); err != nil {
+		w.Fail(err)
+		return
+	}
+
+	w.enter(closed)
+	for _, l := range w.links {
+		if l.up && l.counted && l.lacksNothing() {
+			w.flushAll(l)
+		} else {
+			w.hangUp(l)
+		}
+	}
+	w.step()
+}

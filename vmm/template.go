@@ -1,0 +1,68 @@
+package vmm
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+)
+
+// This file decides which VMs start from a template, how a template is named, and when it is deleted.
+//
+// A template is the saved memory of a guest that has booted its kernel, and has not received a spec. Package
+// vmm/storage/templates stores them, and the QEMU driver creates and loads them.
+
+// SuitsTemplate reports whether an action may use a template.
+func SuitsTemplate(a Action) bool {
+	s := a.Assignment.GetSpec()
+	switch {
+	case a.Verb != Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU:
+		return false
+	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF:
+		return false
+	}
+	return s.GetImage().GetProgram() != nil && s.GetImage().GetCmdline() == "" &&
+		len(s.Shares)+len(s.Devices) == 0 && s.Machine != logv1.Machine_MACHINE_Q35
+}
+
+// TemplateKey has everything that the memory of a template depends on.
+type TemplateKey struct {
+	Kernel, Initrd string   // digests
+	Hypervisor     string   // identifies the program
+	Host           string   // the CPU and the kernel of the host
+	Machine        []string // the command line, with the size of the memory and the placeholders
+}
+
+// Name returns the name of the template.
+func (k TemplateKey) Name() string {
+	if mutant.On("TemplateOfAnotherMachine") {
+		k.Machine = nil
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", k)))
+}
+
+// The limits of a host. No disk space is reserved for templates.
+const (
+	MaxTemplates    = 16
+	MaxTemplateIdle = 7 * 24 * 3600 * 1_000_000_000 // nanoseconds
+)
+
+// TemplateUse is the time of the last start from a template, or else of its creation.
+type TemplateUse struct {
+	Name string
+	At   int64
+}
+
+// UnusedTemplates returns the names of the templates to delete: all but the limit newest, and those older than maxIdle. Times are in nanoseconds.
+func UnusedTemplates(all []TemplateUse, now, maxIdle int64, limit int) (names []string) {
+	newestFirst := slices.SortedStableFunc(slices.Values(all), func(a, b TemplateUse) int { return cmp.Compare(b.At, a.At) })
+	for i, u := range newestFirst {
+		if i >= limit && !mutant.On("TemplatesUnbounded") || now-u.At > maxIdle {
+			names = append(names, u.Name)
+		}
+	}
+	return names
+}

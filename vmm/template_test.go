@@ -1,0 +1,42 @@
+package vmm
+
+import (
+	"slices"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
+	for name, change := range map[string]func(*Action, *logv1.VMSpec){
+		"":          func(*Action, *logv1.VMSpec) {},
+		"migration": func(a *Action, _ *logv1.VMSpec) { a.Verb = Receive },
+		"restore":   func(a *Action, _ *logv1.VMSpec) { a.Restore = &logv1.RestoreFrom{} },
+		"paused":    func(a *Action, _ *logv1.VMSpec) { a.Assignment.Paused = true },
+		"hypervisor": func(a *Action, _ *logv1.VMSpec) {
+			a.Assignment.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+		},
+		"off":        func(_ *Action, s *logv1.VMSpec) { s.Template = logv1.TemplateUse_TEMPLATE_USE_OFF },
+		"own kernel": func(_ *Action, s *logv1.VMSpec) { s.GetImage().Program = nil },
+		"arguments":  func(_ *Action, s *logv1.VMSpec) { s.GetImage().Cmdline = "quiet" },
+		"share":      func(_ *Action, s *logv1.VMSpec) { s.Shares = []*logv1.Share{{}} },
+		"device":     func(_ *Action, s *logv1.VMSpec) { s.Devices = slices.Grow(s.Devices, 1)[:1] },
+		"q35":        func(_ *Action, s *logv1.VMSpec) { s.Machine = logv1.Machine_MACHINE_Q35 },
+	} {
+		s := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Program: &logv1.Program{}}}}
+		a := Action{Verb: Start, Assignment: &logv1.Assignment{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Spec: s}}
+		if change(&a, s); SuitsTemplate(a) != (name == "") {
+			t.Errorf("%q: Suits is %t", name, SuitsTemplate(a))
+		}
+	}
+}
+
+func TestOldAndSurplusTemplatesAreUnused(t *testing.T) {
+	all := []TemplateUse{{"a", 30}, {"b", 10}, {"c", 20}}
+	if got := UnusedTemplates(all, 30, MaxTemplateIdle, 1); !slices.Equal(got, []string{"c", "b"}) {
+		t.Errorf("with a limit of 1: %v", got)
+	}
+	if got := UnusedTemplates(all, 20+MaxTemplateIdle, MaxTemplateIdle, 3); !slices.Equal(got, []string{"b"}) {
+		t.Errorf("after a long time: %v", got)
+	}
+}

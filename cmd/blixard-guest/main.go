@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -35,7 +36,7 @@ func main() {
 		return
 	case name == launcherName || name == initName:
 		runLauncher()
-		os.Exit(agent.ExitFailed)
+		os.Exit(abi.ExitFailed)
 	case os.Getpid() != 1:
 		fmt.Fprintf(os.Stderr, "%s is the init of a Blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
 		os.Exit(127)

@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -75,7 +76,7 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 	pid1.MarkTime("network configured")
 	log, err := g.log, g.err
 	if err == nil {
-		_, err = c.Enter(g.system, p, func(err error) { fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
+		_, err = c.Enter(g.system, p, func(err error) { fmt.Fprintf(abi.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
 	}
 	pid1.MarkTime("image mounted")
 
@@ -103,7 +104,7 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 	if err == nil {
 		err = secrets.await(stopping)
 	}
-	exit := agent.Exit{Code: agent.ExitFailed}
+	exit := agent.Exit{Code: abi.ExitFailed}
 	switch err := errors.Join(netErr, err); {
 	case err != nil:
 		exit.Message = err.Error()
@@ -123,7 +124,7 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 		exit.Code = 0
 	}
 	if exit.Message != "" {
-		fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: %s\n", exit.Message)
+		fmt.Fprintf(abi.LogWriter{To: log, Stderr: true}, "blixard: %s\n", exit.Message)
 	}
 	_ = json.NewEncoder(g.exitPort).Encode(exit)
 	program.Finish(stopping, exit)
@@ -194,7 +195,7 @@ func (n *namespace) stopInit(c *container.Config, expired context.Context) {
 		return
 	}
 	go unix.Sync()
-	signal := cmp.Or(agent.ParseSignal(c.StopSignal), syscall.SIGTERM)
+	signal := cmp.Or(abi.ParseSignal(c.StopSignal), syscall.SIGTERM)
 	if !initHandles(signal) {
 		// Either the program is in sigwait, or it is still starting and the kernel drops this signal.
 		_ = n.init.Process.Signal(signal)

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -72,7 +73,7 @@ func (s guestService) WriteVMConsole(ctx context.Context, req *blixardv1.WriteVM
 }
 
 func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMRequest) (*blixardv1.SignalVMResponse, error) {
-	if agent.ParseSignal(req.Signal) == 0 {
+	if abi.ParseSignal(req.Signal) == 0 {
 		return nil, apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", req.Signal), "use a name such as SIGHUP")
 	}
 	return &blixardv1.SignalVMResponse{}, s.callGuest(ctx, guestCall{

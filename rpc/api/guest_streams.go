@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -139,7 +140,7 @@ func forwardInput(stream *execStream, session agent.Session) error {
 			return err
 		case m.GetResize() != nil:
 			_ = session.Resize(*terminalSize(m.GetResize()))
-		case m.GetSignal() != "" && agent.ParseSignal(m.GetSignal()) == 0:
+		case m.GetSignal() != "" && abi.ParseSignal(m.GetSignal()) == 0:
 			return apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", m.GetSignal()), "use a name such as SIGINT")
 		case m.GetSignal() != "":
 			_ = session.Signal(m.GetSignal())

@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/hostapi"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // StreamVMLogs streams a log from the VM's host. The host is looked up in the local state, so that a console
@@ -39,9 +39,9 @@ func (s vmService) StreamVMLogs(ctx context.Context, req *blixardv1.StreamVMLogs
 		idle = false
 		switch hasMarks := log.hasMarks(); {
 		case hasMarks && !req.MarkStderr:
-			b = agent.ReplaceMarks(b, "")
+			b = abi.ReplaceMarks(b, "")
 		case !hasMarks && req.MarkStderr:
-			b = agent.ReplaceMarks(b, "\uFFFD")
+			b = abi.ReplaceMarks(b, "\uFFFD")
 		}
 		return send(b, position)
 	}, func() error {

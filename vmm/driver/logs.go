@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"
@@ -98,7 +99,7 @@ func (d Dir) ReportedPanic() *vmm.Exit { return PanicExit(d.consoleTail(1 << 20)
 
 func (d Dir) consoleTail(bytes int64) string {
 	b, _ := console.Tail(d.Console, bytes) // a missing log has no output
-	text := string(agent.ReplaceMarks(b, ""))
+	text := string(abi.ReplaceMarks(b, ""))
 	if i := strings.LastIndex(text, "--- attempt "); i >= 0 {
 		_, text, _ = strings.Cut(text[i:], "\n")
 	}

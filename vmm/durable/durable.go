@@ -145,3 +145,11 @@ func syncPath(path string, flags int) error {
 	}
 	return errors.Join(f.Sync(), f.Close())
 }
+
+// WriteFileWithParents writes a file, and creates its directory if it is missing.
+func WriteFileWithParents(path string, content []byte, mode fs.FileMode) error {
+	if err := MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	return WriteFile(path, content, mode)
+}

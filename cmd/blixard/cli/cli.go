@@ -13,27 +13,19 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
-	"github.com/blixard/blixard/vmm/network/router/routerproc"
-	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // Run runs a command line, and returns the exit code. A signal or the end of ctx interrupts the command.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if shims.Called() { // the daemon starts this program again as the parent of each VM
-		return shims.Main()
+	if main := childMain(); main != nil {
+		return main()
 	}
-	if routerproc.Called() { // and as the router of its host
-		return routerproc.Main()
-	}
-	if blockserver.Called() { // and for each copy of a volume
-		return blockserver.Main()
-	}
+
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()
 	var root rootCmd
@@ -92,14 +84,14 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 		kong.Description(description),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.Help(printHelp),
-		session.LongHelp, cluster.LongHelp, vm.LongHelp,
+		session.LongHelp, cluster.LongHelp, hostHelp, vm.LongHelp,
 	)...)
 }
 
 // runCommand runs the selected command. kong passes its Run method the arguments that it declares. A
 // session is opened only on demand, and is closed afterwards.
 func runCommand(ctx context.Context, k *kong.Context, g *session.Flags, t *output.Terminal) error {
-	var node local.Demand
+	var node session.Demand
 	if c, ok := k.Selected().Target.Addr().Interface().(localStarter); ok {
 		node = c.LocalNode()
 	}
@@ -110,18 +102,18 @@ func runCommand(ctx context.Context, k *kong.Context, g *session.Flags, t *outpu
 		}
 	}()
 	open := func() (_ *session.Session, err error) {
-		s, err = session.Open(ctx, g, t, node)
+		s, err = session.Open(ctx, g, t, node, findLocalNode)
 		return s, err
 	}
 	if err := k.BindSingletonProvider(open); err != nil {
 		return err
 	}
 	k.BindTo(ctx, (*context.Context)(nil))
-	return k.Run(g, t, session.Opener(open))
+	return k.Run(g, t, session.Opener(open), deploy.BuilderOpener(openBuilder))
 }
 
 // localStarter is a command that starts the node of this machine in more cases than others.
-type localStarter interface{ LocalNode() local.Demand }
+type localStarter interface{ LocalNode() session.Demand }
 
 // programRunner is a command that exits with the exit code of a program in a VM. The command's own
 // errors have the exit code failure.ExitNotRun.

@@ -15,7 +15,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -102,7 +101,7 @@ func completeNames(line []string, list func(*session.Session) ([]string, error))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
-	s, err := session.Open(ctx, &global, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, local.Demand{})
+	s, err := session.Open(ctx, &global, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, session.Demand{}, findLocalNode)
 	if err != nil {
 		return nil
 	}

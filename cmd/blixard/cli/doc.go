@@ -10,6 +10,9 @@
 //	*session.Flags     the flags of every command
 //	context.Context    ends when the user interrupts the command
 //
+// The commands of package host need Linux. Only host_linux.go imports that package, and on other systems
+// host_other.go replaces each of its commands with an explanation.
+//
 // The optional methods LocalNode, RunsProgram and WritesDirectory change how Run treats a command. An
 // error of a command becomes a message and an exit code; see package failure.
 package cli

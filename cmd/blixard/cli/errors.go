@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // printError prints the error of a command, which may be nil, and returns the exit code.
@@ -25,8 +25,8 @@ func printError(t *output.Terminal, command *kong.Node, err error, requestID str
 	switch {
 	case (isDocker || command.Name == "run") && errors.As(err, new(docker.Misuse)):
 		return failure.ExitError
-	case isDocker && command.Name == "exec" && code == agent.ExitNotFound: // 'vm exec' distinguishes the two
-		return agent.ExitNotExecutable
+	case isDocker && command.Name == "exec" && code == abi.ExitNotFound: // 'vm exec' distinguishes the two
+		return abi.ExitNotExecutable
 	case runsProgram && code > failure.ExitNotRun && code != failure.ExitInterrupted: // of a program that did not start
 		return code
 	case isDocker && slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code):

@@ -36,6 +36,21 @@ type containerCmd struct {
 	Prune vm.PruneCmd `cmd:"" docker:"" names:"" help:"Delete the VMs of container images that have ended. Asks first."`
 }
 
+// clusterCmd adds the commands for hosts to those of a client.
+type clusterCmd struct {
+	Init initCmd `cmd:"" help:"Create a cluster with this node as its first member."`
+	Join joinCmd `cmd:"" help:"Add this node to an existing cluster."`
+	cluster.Cmd
+	Restore restoreCmd `cmd:"" help:"Restore a cluster from a backup after permanent loss of quorum."`
+	Rejoin  rejoinCmd  `cmd:"" help:"Add a surviving node to the restored cluster."`
+}
+
+// nodeCmd adds the command for hosts to those of a client.
+type nodeCmd struct {
+	cluster.NodeCmd
+	Restart nodeRestartCmd `cmd:"" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`
+}
+
 // rootCmd is the grammar of the command line, for kong. A command with the tag docker has Docker's exit
 // codes. A command with the tag names prints names by default.
 type rootCmd struct {
@@ -48,9 +63,9 @@ type rootCmd struct {
 	Tag    storage.TagCmd    `cmd:"" docker:"" group:"Images:" help:"Give a container image one more name."`
 	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
-	Deploy   deploy.DeployCmd    `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
+	Deploy   deploy.Cmd          `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
 	VM       vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
-	Node     cluster.NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
+	Node     nodeCmd             `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
 	Volume   storage.VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
 	Secret   storage.SecretCmd   `cmd:"" group:"Resources:" help:"Manage secrets: passwords and keys that only the VMs that use them can read."`
@@ -61,12 +76,12 @@ type rootCmd struct {
 	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address  cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
 	Web      cluster.WebCmd      `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
-	Up       cluster.UpCmd       `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
-	Serve    cluster.ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
-	Shutdown cluster.ShutdownCmd `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
-	Down     cluster.DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
-	Doctor   cluster.DoctorCmd   `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
-	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
+	Up       upCmd               `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
+	Serve    serveCmd            `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
+	Shutdown shutdownCmd         `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
+	Down     downCmd             `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
+	Doctor   doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
+	Cluster  clusterCmd          `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 	Debug    cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`
 

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
@@ -29,11 +29,11 @@ func realNix(t testing.TB) string {
 		}
 	}
 	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
-		if nix != "" && daemon.FindParser(nix, nil) != nil {
+		if nix != "" && nixsyntax.FindParser(nix, nil) != nil {
 			return nix
 		}
 	}
-	if daemon.FindParser("", nil) == nil {
+	if nixsyntax.FindParser("", nil) == nil {
 		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
 	}
 	return ""
@@ -48,7 +48,7 @@ func inlineSpec(texts ...string) *logv1.VMSpec {
 }
 
 func TestInlineModulesAreParsed(t *testing.T) {
-	p := daemon.FindParser(realNix(t), slog.New(slog.DiscardHandler))
+	p := nixsyntax.FindParser(realNix(t), slog.New(slog.DiscardHandler))
 	const good = "{ lib, ... }: { services.nginx.enable = lib.mkDefault true; }"
 	for _, c := range []struct {
 		spec        *logv1.VMSpec
@@ -77,13 +77,13 @@ func TestInlineModulesAreParsed(t *testing.T) {
 }
 
 // fakeInstantiate returns a parser whose nix-instantiate is a shell script.
-func fakeInstantiate(t *testing.T, script string) *daemon.Parser {
+func fakeInstantiate(t *testing.T, script string) *nixsyntax.Parser {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "nix-instantiate"), []byte("#!/bin/sh\n"+script+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	return daemon.FindParser(filepath.Join(dir, "nix"), slog.New(slog.DiscardHandler))
+	return nixsyntax.FindParser(filepath.Join(dir, "nix"), slog.New(slog.DiscardHandler))
 }
 
 func TestParserIsBounded(t *testing.T) {

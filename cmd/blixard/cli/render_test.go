@@ -14,10 +14,10 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write testdata/flakes again")
@@ -83,7 +83,7 @@ func TestRenderGolden(t *testing.T) {
 					}
 				}
 				for path, text := range got {
-					if err := daemon.WriteFile(filepath.Join(golden, path), []byte(text), 0o644); err != nil {
+					if err := durable.WriteFileWithParents(filepath.Join(golden, path), []byte(text), 0o644); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -111,7 +111,7 @@ func TestRenderRejectsBadInput(t *testing.T) {
 		return path
 	}
 	busy := filepath.Join(dir, "busy")
-	if err := daemon.WriteFile(filepath.Join(busy, "flake.nix"), []byte("{ }"), 0o644); err != nil {
+	if err := durable.WriteFileWithParents(filepath.Join(busy, "flake.nix"), []byte("{ }"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	for text, want := range map[string]string{
@@ -321,7 +321,7 @@ func matrixTemplate(t *testing.T, nix string, input func(string) string) {
 		"github:microvm-nix/microvm.nix", input("microvm"), `"github:blixard/blixard"`, `"path:`+own+`"`,
 		`    blixard.inputs.nixpkgs.follows = "nixpkgs";`, `    microvm.inputs.spectrum.follows = "nixpkgs";`,
 		"    blixard.inputs.", "    # ").Replace(string(b))
-	if err := daemon.WriteFile(filepath.Join(dir, "flake.nix"), []byte(text), 0o644); err != nil {
+	if err := durable.WriteFileWithParents(filepath.Join(dir, "flake.nix"), []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command(nix, "flake", "lock", "--offline", "path:"+dir).CombinedOutput(); err != nil {
@@ -339,7 +339,7 @@ func compareEvaluated(t *testing.T, name string, out []byte) {
 	pretty.WriteByte('\n')
 	golden := filepath.Join(testdata, "flakes", name, "evaluated.json")
 	if *rewrite {
-		if err := daemon.WriteFile(golden, pretty.Bytes(), 0o644); err != nil {
+		if err := durable.WriteFileWithParents(golden, pretty.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"net"
@@ -22,10 +21,11 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/isolate"
 )
@@ -231,11 +231,11 @@ func (c *Config) Validate() error {
 	}
 	for _, a := range c.Servers {
 		if backend.CheckAddress("", a) != nil {
-			return failure.Usagef("--servers %q: want HOST:PORT, such as 10.0.0.1:%s", a, DefaultPort)
+			return failure.Usagef("--servers %q: want HOST:PORT, such as 10.0.0.1:%s", a, client.DefaultPort)
 		}
 	}
 	if c.Advertise != "" && backend.CheckAddress("", c.Advertise) != nil {
-		return failure.Usagef("advertise %q: want a HOST:PORT that other nodes can use, such as n1.example.org:%s", c.Advertise, DefaultPort)
+		return failure.Usagef("advertise %q: want a HOST:PORT that other nodes can use, such as n1.example.org:%s", c.Advertise, client.DefaultPort)
 	}
 	for _, kind := range c.Allow {
 		if kind != "process" && kind != "nix" {
@@ -295,7 +295,7 @@ func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
 const maxAllowPaths = 64
 
 func (c *NixConfig) validate() error {
-	if c.Path != "" && FindParser(c.Path, nil) == nil {
+	if c.Path != "" && nixsyntax.FindParser(c.Path, nil) == nil {
 		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
 			"or remove it to use the one in PATH", c.Path)
 	}
@@ -362,14 +362,3 @@ func (c LogConfig) newLogger(w io.Writer) (*slog.Logger, error) {
 
 // NoPort is the value of Config.Listen for a node without a port.
 const NoPort = "none"
-
-// DefaultPort is the port of the API and of the channel between nodes.
-const DefaultPort = "7946"
-
-// WriteFile writes a file, and creates its directory if it is missing.
-func WriteFile(path string, content []byte, mode fs.FileMode) error {
-	if err := durable.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	return durable.WriteFile(path, content, mode)
-}

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -218,7 +219,7 @@ func (d *daemon) newServer() *rpc.Server {
 		Version:    d.cfg.Version,
 		Log:        d.log,
 	}
-	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
+	if p := nixsyntax.FindParser(d.cfg.Nix.Path, d.log); p != nil {
 		cfg.CheckVM = p.Check
 	}
 	return rpc.NewServer(cfg)

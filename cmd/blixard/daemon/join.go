@@ -54,7 +54,7 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	if err != nil {
 		return err
 	}
-	if IsLoopback(d.self.Address) && !IsLoopback(first) {
+	if client.IsLoopback(d.self.Address) && !client.IsLoopback(first) {
 		return failedPrecondition("the servers can't reach this node at "+d.self.Address, d.addressAdvice())
 	}
 	target, err := d.checkConnections(ctx, j.Invitation.Addresses, d.tls.WithToken(j.Invitation))

@@ -104,7 +104,7 @@ func (d *daemon) openPort(advertise, server string) error {
 		if ip == nil {
 			return failedPrecondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
 		}
-		advertise = net.JoinHostPort(ip.String(), DefaultPort)
+		advertise = net.JoinHostPort(ip.String(), client.DefaultPort)
 	}
 	if err := refuseFloating(advertise, nil); err != nil {
 		return err
@@ -303,10 +303,4 @@ func (d *daemon) explainOutdated(err error) error {
 		Why: core.ErrOutdated.Error(),
 		Next: fmt.Sprintf("use the other copy; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
 			name, filepath.Join(d.cfg.DataDir, DatabaseFile))}
-}
-
-// IsLoopback reports whether only this machine reaches a HOST:PORT.
-func IsLoopback(address string) bool {
-	host, _, _ := net.SplitHostPort(address)
-	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }

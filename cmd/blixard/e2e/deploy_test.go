@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -163,7 +163,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	put := func(name, content string) {
-		if err := daemon.WriteFile(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
+		if err := durable.WriteFileWithParents(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -146,7 +147,7 @@ func (p *page) On(name string) *docMachine {
 	m := &docMachine{
 		Cluster: &Cluster{t: p.T, programs: filepath.Join(dir, "bin")}, namespace: p.lan.Add(number), home: dir,
 		node:    local.NewMachine(dirs.DataDir, dirs.RunDir, local.Output{Messages: io.Discard}).Node,
-		address: netnstest.Address(number) + ":" + daemon.DefaultPort,
+		address: netnstest.Address(number) + ":" + client.DefaultPort,
 	}
 	m.wrapper = []string{"nsenter", "--net=" + m.namespace.Path(), "--wd=" + dir, "--"}
 	m.env = []string{

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 func fileExists(path string) bool {
@@ -45,7 +45,7 @@ func orPanic[T any](v T, err error) T {
 
 func putFile(t *testing.T, path, content string) {
 	t.Helper()
-	if err := daemon.WriteFile(path, []byte(content), 0o755); err != nil {
+	if err := durable.WriteFileWithParents(path, []byte(content), 0o755); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 )
 
@@ -103,11 +103,11 @@ func realNix(t testing.TB) string {
 		}
 	}
 	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
-		if nix != "" && daemon.FindParser(nix, nil) != nil {
+		if nix != "" && nixsyntax.FindParser(nix, nil) != nil {
 			return nix
 		}
 	}
-	if daemon.FindParser("", nil) == nil {
+	if nixsyntax.FindParser("", nil) == nil {
 		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
 	}
 	return ""

@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -128,7 +128,7 @@ sleep 3
 printf '#!/bin/sh\necho it says ` + word + `\nexec sleep 100000\n' >"$out/bin/microvm-run"
 chmod +x "$out/bin/microvm-run"
 `} {
-		if err := daemon.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+		if err := durable.WriteFileWithParents(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

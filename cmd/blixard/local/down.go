@@ -8,6 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -23,7 +24,7 @@ func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
 	}
 	defer lock.Close()
 	if !keepVMs && !m.IsRunning() && len(m.Node.RunningVMs()) > 0 { // only a daemon can shut guests down
-		if err := m.start(ctx, Demand{NoInit: true}); err != nil {
+		if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
 			return err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
@@ -59,50 +60,9 @@ type machineState struct {
 	VMs map[string]string `json:"vms,omitempty"`
 }
 
-// StartPolicy determines when a command starts the node of this machine.
-type StartPolicy int
-
-const (
-	// StartUnlessDown starts an existing node, as after a reboot, but not after 'blixard down'.
-	StartUnlessDown StartPolicy = iota
-	// StartIfExists also starts the node after 'blixard down'.
-	StartIfExists
-	// StartAlways also creates the node.
-	StartAlways
-)
-
-// Demand describes what a command requires of the node of this machine.
-type Demand struct {
-	Policy StartPolicy
-	// NoInit is true if the command itself creates or joins a cluster.
-	NoInit bool
-	// Allow and AllowInputs are the flags of serve that such a command was given.
-	Allow, AllowInputs []string
-}
-
-// HasFlags reports whether the command was given flags of serve.
-func (d Demand) HasFlags() bool { return len(d.Allow)+len(d.AllowInputs) > 0 }
-
-func (d Demand) settings() settings {
+func settingsOf(d session.Demand) settings {
 	list := func(values []string) string { return strings.Join(slices.Sorted(slices.Values(values)), ",") }
 	return settings{allowVariable: list(d.Allow), allowInputsVariable: list(d.AllowInputs)}
-}
-
-func (d Demand) flags() (flags []string) {
-	for _, kind := range d.Allow {
-		flags = append(flags, "--allow="+kind)
-	}
-	for _, input := range d.AllowInputs {
-		flags = append(flags, "--allow-input="+input)
-	}
-	return flags
-}
-
-// AlreadyRunningError returns the error for flags of serve that a running node can't get.
-func (d Demand) AlreadyRunningError() error {
-	list := strings.Join(d.flags(), " ")
-	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
-		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
 }
 
 // SystemSocket is the socket of a daemon that root has started.
@@ -147,16 +107,16 @@ func (m *Machine) StoredFlags() []string {
 	list := func(name string) []string {
 		return strings.FieldsFunc(stored[name], func(r rune) bool { return r == ',' })
 	}
-	return Demand{Allow: list(allowVariable), AllowInputs: list(allowInputsVariable)}.flags()
+	return session.Demand{Allow: list(allowVariable), AllowInputs: list(allowInputsVariable)}.Flags()
 }
 
 // StoreFlags replaces the stored values of --allow and --allow-input with those of a demand.
-func (m *Machine) StoreFlags(d Demand) error {
+func (m *Machine) StoreFlags(d session.Demand) error {
 	stored, err := readSettings(m.SettingsFile)
 	if err != nil {
 		return err
 	}
-	maps.Copy(stored, d.settings())
+	maps.Copy(stored, settingsOf(d))
 	return stored.write(m.SettingsFile)
 }
 
@@ -212,12 +172,12 @@ func (m *Machine) find() string {
 }
 
 // FindOrStart returns the address of a node on this machine, and starts one if the demand allows that.
-func (m *Machine) FindOrStart(ctx context.Context, demand Demand) (string, error) {
+func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (string, error) {
 	var state machineState
 	stateErr := readJSON(m.stateFile(), &state) // start reports a damaged file
 	if address := m.find(); address != "" && !state.Starting {
 		stored, _ := readSettings(m.SettingsFile)
-		for name, value := range demand.settings() {
+		for name, value := range settingsOf(demand) {
 			if demand.HasFlags() && (stored[name] != value || state.Down) {
 				return "", demand.AlreadyRunningError()
 			}
@@ -227,10 +187,10 @@ func (m *Machine) FindOrStart(ctx context.Context, demand Demand) (string, error
 	switch {
 	case m.ConfigError != nil:
 		return "", m.ConfigError
-	case state.Down && demand.Policy < StartIfExists:
+	case state.Down && demand.Policy < session.StartIfExists:
 		return "", &failure.Failure{Code: failure.ExitError, What: "the node of this machine is stopped",
 			Next: "'blixard start VM' or 'blixard run IMAGE' starts it again; 'blixard serve' runs it in the foreground"}
-	case errors.Is(stateErr, os.ErrNotExist) && demand.Policy < StartAlways:
+	case errors.Is(stateErr, os.ErrNotExist) && demand.Policy < session.StartAlways:
 		if errors.Is(unix.Access(SystemSocket, unix.W_OK), unix.EACCES) {
 			return "", &failure.Failure{Code: failure.ExitError, What: "you may not use the cluster of this machine",
 				Next: "use sudo, or ask root to add you to the group " + socket.Group}
@@ -261,7 +221,7 @@ func (m *Machine) Restart(ctx context.Context) error {
 	if err := m.stopDaemon(ctx); err != nil {
 		return err
 	}
-	if err := m.start(ctx, Demand{NoInit: true}); err != nil {
+	if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
 		return err
 	}
 	if _, err := m.Node.Status(ctx); IsBehind(err) {
@@ -317,7 +277,7 @@ func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, erro
 }
 
 // start starts the daemon, and the VMs that Down has stopped. The caller has the lock.
-func (m *Machine) start(ctx context.Context, demand Demand) error {
+func (m *Machine) start(ctx context.Context, demand session.Demand) error {
 	state, first := m.readState(), !m.Exists() && !exists(m.databaseFile())
 	if !m.IsRunning() {
 		if err := m.startWithSettings(ctx, demand); err != nil {
@@ -367,7 +327,7 @@ func (m *Machine) BootProblem() (what, next string) {
 }
 
 // startWithSettings stores the settings of the demand and of the caller's environment, and starts the daemon with them.
-func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
+func (m *Machine) startWithSettings(ctx context.Context, demand session.Demand) error {
 	if m.Service.isUsable() && m.Service.isDeclared() {
 		return m.startDaemon(ctx)
 	}
@@ -377,9 +337,9 @@ func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
 	}
 	switch isNew := !exists(m.databaseFile()); {
 	case demand.HasFlags() || isNew && demand.NoInit:
-		maps.Copy(stored, demand.settings())
+		maps.Copy(stored, settingsOf(demand))
 	case isNew && m.Config.Allow == nil && m.Config.Nix.AllowInputs == nil: // the configuration has precedence
-		maps.Copy(stored, Demand{Allow: []string{"nix", "process"}, AllowInputs: []string{"any"}}.settings())
+		maps.Copy(stored, settingsOf(session.Demand{Allow: []string{"nix", "process"}, AllowInputs: []string{"any"}}))
 	}
 	delete(stored, initVariable)
 	next := stored.withCallers()

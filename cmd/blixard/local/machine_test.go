@@ -5,6 +5,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
 )
 
 func TestStartPolicies(t *testing.T) {
@@ -31,7 +33,7 @@ func TestStartPolicies(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if _, err := m.FindOrStart(t.Context(), Demand{Policy: StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
+				if _, err := m.FindOrStart(t.Context(), session.Demand{Policy: session.StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("%v, want %q", err, want)
 				}
 			})

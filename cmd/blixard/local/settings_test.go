@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
 )
 
 func TestSettingsPassOnNoSecretOfTheCommand(t *testing.T) {
@@ -77,7 +79,7 @@ func TestFirstStartKeepsConfiguredAllow(t *testing.T) {
 		t.Setenv(configVariable, file)
 		m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
 		m.Node.Program = "false"
-		_ = m.start(t.Context(), Demand{}) // fails after it has stored the settings
+		_ = m.start(t.Context(), session.Demand{}) // fails after it has stored the settings
 		if got := m.Setting(allowVariable, ""); got != want {
 			t.Errorf("with %q, the node allows %q", config, got)
 		}

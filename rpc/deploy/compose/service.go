@@ -19,7 +19,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // A converter fills one service.
@@ -214,7 +214,7 @@ func (c converter) convertRestart() {
 	if grace := c.in.StopGracePeriod; grace != nil {
 		c.spec.StopGrace = durationpb.New(max(time.Duration(*grace), time.Millisecond)) // 0 is the default of the cluster
 	}
-	if c.in.StopSignal != "" && agent.ParseSignal(c.in.StopSignal) == 0 {
+	if c.in.StopSignal != "" && abi.ParseSignal(c.in.StopSignal) == 0 {
 		c.allow(c.at("stop_signal"), c.in.StopSignal, "use a signal such as SIGQUIT")
 	}
 }

@@ -304,14 +304,6 @@ func TestCopyReportsErrorsOfTheGuest(t *testing.T) {
 	}
 }
 
-func TestParseSignal(t *testing.T) {
-	for name, want := range map[string]syscall.Signal{"SIGQUIT": 3, "term": 15, "9": 9, "SIGRTMIN+3": 37, "RTMAX-1": 63, "": 0, "65": 0, "-1": 0} {
-		if got := ParseSignal(name); got != want {
-			t.Errorf("%q: %d", name, got)
-		}
-	}
-}
-
 func TestNewClientReplacesStalledOne(t *testing.T) {
 	program := NewMain(io.Discard)
 	go func() {

@@ -7,11 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -66,20 +63,4 @@ func lookupProgram(cmd *exec.Cmd) (string, error) {
 		}
 	}
 	return "", fmt.Errorf("%s: %w", name, exec.ErrNotFound)
-}
-
-// ParseSignal returns the signal for a name such as SIGTERM, TERM, 15 or SIGRTMIN+3, or else 0.
-func ParseSignal(name string) syscall.Signal {
-	const rtMin, rtMax = 34, 64 // as in glibc
-	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
-	base, offset := 0, name
-	if rest, ok := strings.CutPrefix(name, "RTMIN"); ok {
-		base, offset = rtMin, cmp.Or(rest, "0")
-	} else if rest, ok := strings.CutPrefix(name, "RTMAX"); ok {
-		base, offset = rtMax, cmp.Or(rest, "0")
-	}
-	if n, err := strconv.Atoi(offset); err == nil && base+n > 0 && base+n <= rtMax {
-		return syscall.Signal(base + n)
-	}
-	return unix.SignalNum("SIG" + name)
 }

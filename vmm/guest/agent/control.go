@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Spawn starts a program without input and output. The program continues when ctx ends.
@@ -38,7 +40,7 @@ func (s *Server) spawnCommand(c Command) Exit {
 }
 
 func (m *Main) signal(ctx context.Context, name string) error {
-	signal := ParseSignal(name)
+	signal := abi.ParseSignal(name)
 	if signal == 0 {
 		return fmt.Errorf("%.40q is not a signal", name)
 	}

@@ -121,13 +121,6 @@ type Exit struct {
 	OutOfMemory bool `json:"out_of_memory,omitempty"`
 }
 
-// Exit codes for a program that was not started, as in Docker.
-const (
-	ExitFailed        = 125
-	ExitNotExecutable = 126
-	ExitNotFound      = 127
-)
-
 // Copy names files in a guest. Package archive describes the options.
 type Copy struct {
 	Path       string `json:"path"` // absolute

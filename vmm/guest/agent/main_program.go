@@ -6,6 +6,8 @@ import (
 	"io"
 	"os/exec"
 	"sync"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Main is the program of a container image. The output goes to a log, and to the client that has
@@ -48,7 +50,7 @@ func (m *Main) Run(c Command, start func(*exec.Cmd) error) Exit {
 	if err != nil {
 		exit := startFailure(err)
 		if errors.As(err, new(userError)) { // as in Docker, and only for the main program
-			exit.Code = ExitFailed
+			exit.Code = abi.ExitFailed
 		}
 		return exit
 	}
@@ -118,7 +120,7 @@ type mainOutput struct {
 }
 
 func (o mainOutput) Write(p []byte) (int, error) {
-	_, _ = LogWriter{o.main.log, o.kind == kindStderr}.Write(p)
+	_, _ = abi.LogWriter{o.main.log, o.kind == kindStderr}.Write(p)
 	if client := o.main.currentClient(); client != nil && client.stream.ctx.Err() == nil {
 		client.announce()
 		_, _ = streamWriter{client.stream, o.kind}.Write(p)

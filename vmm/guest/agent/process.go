@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // process is a program that runs in the guest, with the agent's ends of its standard files.
@@ -60,9 +62,9 @@ func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
 
 func startFailure(err error) Exit {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
-		return Exit{Code: ExitNotFound, Message: Printable(err.Error())}
+		return Exit{Code: abi.ExitNotFound, Message: Printable(err.Error())}
 	}
-	return Exit{Code: ExitNotExecutable, Message: Printable(err.Error())}
+	return Exit{Code: abi.ExitNotExecutable, Message: Printable(err.Error())}
 }
 
 // openFiles opens pipes or a terminal, and returns the program's stdin, stdout and stderr.
@@ -148,7 +150,7 @@ func (p *process) forwardControls(st *stream) {
 			var c control
 			_ = json.Unmarshal(payload, &c) // an empty control does nothing
 			p.resize(c.Size)
-			if signal := ParseSignal(c.Signal); signal != 0 {
+			if signal := abi.ParseSignal(c.Signal); signal != 0 {
 				p.signal(signal)
 			}
 		}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 func TestProcessesAreReadFromProc(t *testing.T) {
@@ -49,8 +51,8 @@ func TestListOfProcessesIsNotTrusted(t *testing.T) {
 
 func TestLogMarksStandardError(t *testing.T) {
 	var log strings.Builder
-	fmt.Fprint(LogWriter{To: &log}, "out \xfe\xff")
-	fmt.Fprint(LogWriter{To: &log, Stderr: true}, "one\ntwo \xff")
+	fmt.Fprint(abi.LogWriter{To: &log}, "out \xfe\xff")
+	fmt.Fprint(abi.LogWriter{To: &log, Stderr: true}, "one\ntwo \xff")
 	if want := "out \uFFFD\uFFFD\xfeone\n\xfetwo \uFFFD\xff"; log.String() != want {
 		t.Errorf("%q, want %q", &log, want)
 	}

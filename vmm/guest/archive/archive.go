@@ -80,7 +80,7 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 		h.Name += "/"
 	}
 	if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
-		id := fileID{st.Dev, st.Ino}
+		id := fileID{uint64(st.Dev), st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
 		if first, seen := p.linked[id]; seen {
 			h.Typeflag, h.Linkname, h.Size = tar.TypeLink, first, 0
 			return p.WriteHeader(h)

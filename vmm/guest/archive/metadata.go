@@ -3,7 +3,6 @@ package archive
 import (
 	"archive/tar"
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -31,7 +30,7 @@ func readAttributes(file string) (map[string]string, error) {
 	}
 	records := map[string]string{}
 	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
-		if name == "" || name == "security.selinux" || strings.HasPrefix(name, "trusted.overlay.") {
+		if name == "" || describesPlace(name) {
 			continue
 		}
 		n, err := unix.Lgetxattr(file, name, buf)
@@ -41,6 +40,11 @@ func readAttributes(file string) (map[string]string, error) {
 		records[attributeRecord+name] = string(buf[:n])
 	}
 	return records, nil
+}
+
+// describesPlace reports whether an attribute has a meaning only on the file's own system.
+func describesPlace(attribute string) bool {
+	return attribute == "security.selinux" || strings.HasPrefix(attribute, "trusted.overlay.") || strings.HasPrefix(attribute, "com.apple.")
 }
 
 func (u *unpacker) setAttributes(f *os.File, h *tar.Header) error {
@@ -68,20 +72,10 @@ func (u *unpacker) leaveOut(what string, h *tar.Header) {
 	}
 }
 
-// createNode creates a FIFO or a device.
-func (u *unpacker) createNode(root *os.Root, name string, h *tar.Header) error {
-	kind := map[byte]uint32{tar.TypeFifo: unix.S_IFIFO, tar.TypeChar: unix.S_IFCHR, tar.TypeBlock: unix.S_IFBLK}[h.Typeflag]
-	return inParent(root, name, func(dir int, base string) error {
-		if err := unix.Mknodat(dir, base, kind|0o600, int(unix.Mkdev(uint32(h.Devmajor), uint32(h.Devminor)))); err != nil {
-			return err
-		}
-		return cmp.Or(u.setOwner(root, name, h), unix.Fchmodat(dir, base, uint32(h.Mode&0o777), 0), setTime(root, name, h.ModTime))
-	})
-}
-
 // setTime sets the modification time of a file, or of a symbolic link itself.
 func setTime(root *os.Root, name string, modified time.Time) error {
-	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Sec: modified.Unix(), Nsec: int64(modified.Nanosecond())}}
+	accessed := unix.NsecToTimespec(time.Now().UnixNano())
+	times := []unix.Timespec{accessed, {Sec: modified.Unix(), Nsec: int64(modified.Nanosecond())}}
 	return inParent(root, name, func(dir int, base string) error { return unix.UtimesNanoAt(dir, base, times, unix.AT_SYMLINK_NOFOLLOW) })
 }
 

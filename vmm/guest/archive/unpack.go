@@ -32,6 +32,8 @@ type Options struct {
 	LeftOut func(what, name string)
 }
 
+var errNoSpecialFiles = errors.New("FIFOs and devices are created only on Linux")
+
 // maxDirectoryBytes limits the memory for the directories of an archive: about a million.
 const maxDirectoryBytes = 512 << 20
 
@@ -182,6 +184,10 @@ func (u *unpacker) writeEntry(root *os.Root, name string, h *tar.Header) error {
 			return nil
 		}
 		err = u.createNode(root, temp, h)
+		if errors.Is(err, errNoSpecialFiles) {
+			u.leaveOut("the special file", h)
+			return nil
+		}
 	default:
 		return nil
 	}

@@ -9,13 +9,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// ContentName is the name of a user's file or directory in its disk or share. The root of a file system can't be a file.
-const ContentName = "content"
-
-// mountContent mounts the file or directory ContentName, and creates a mount point of the same kind if necessary.
+// mountContent mounts the file or directory abi.ContentName, and creates a mount point of the same kind if necessary.
 func (m Mount) mountContent(p boot.Params) (err error) {
 	source, kind, flags := m.Share, "virtiofs", uintptr(0)
 	if m.Share == "" {
@@ -32,7 +30,7 @@ func (m Mount) mountContent(p boot.Params) (err error) {
 		return err
 	}
 	defer unix.Unmount(stagingDir, unix.MNT_DETACH)
-	source = filepath.Join(stagingDir, ContentName)
+	source = filepath.Join(stagingDir, abi.ContentName)
 	content, err := os.Stat(source)
 	if err != nil {
 		return err

@@ -114,7 +114,7 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// NoCopy leaves an empty volume empty.
 	NoCopy bool `json:"no_copy,omitempty"`
-	// Content mounts only the file or directory ContentName. The disk then has EROFS.
+	// Content mounts only the file or directory abi.ContentName. The disk then has EROFS.
 	Content bool `json:"content,omitempty"`
 }
 

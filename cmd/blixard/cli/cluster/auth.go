@@ -26,8 +26,8 @@ func (c *authCanICmd) Run(s *session.Session) error {
 	if m.Allowed {
 		answer = "yes"
 	}
-	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, roleText(m.Role), c.Verb,
-		roleText(m.RequiredRole)))
+	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, RoleText(m.Role), c.Verb,
+		RoleText(m.RequiredRole)))
 	if err == nil && !m.Allowed {
 		return failure.ProgramExit(failure.ExitDenied)
 	}

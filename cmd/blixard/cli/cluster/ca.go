@@ -45,7 +45,7 @@ type caReplaceCmd struct {
 }
 
 func (c *caReplaceCmd) Run(s *session.Session) error {
-	ca, err := readCA(c.CA)
+	ca, err := ReadCA(c.CA)
 	if err != nil {
 		return err
 	}
@@ -68,8 +68,8 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 	return s.PrintText(r, "ca", "The cluster has a new CA, valid until "+output.Date(r.ExpireTime)+", and a new secrets.key.\n"+steps)
 }
 
-// readCA returns the content of the file in --ca, or "" without one.
-func readCA(file string) (string, error) {
+// ReadCA returns the content of the file in --ca, or "" without one.
+func ReadCA(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}

@@ -6,24 +6,18 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
-// Cmd is 'blixard cluster'.
+// Cmd has the commands of 'blixard cluster' that work from any machine.
 type Cmd struct {
-	Init   initCmd   `cmd:"" help:"Create a cluster with this node as its first member."`
-	Join   joinCmd   `cmd:"" help:"Add this node to an existing cluster."`
 	Status statusCmd `cmd:"" help:"Show cluster members and health."`
 	Remove removeCmd `cmd:"" help:"Remove a node from the cluster."`
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 
-	Backup  backupCmd     `cmd:"" help:"Back up the cluster state (no disks) to a file."`
-	Restore restoreCmd    `cmd:"" help:"Restore a cluster from a backup after permanent loss of quorum."`
-	Off     confirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm after a restore that the old machines are off, so that VMs start at once."`
-	Rejoin  rejoinCmd     `cmd:"" help:"Add a surviving node to the restored cluster."`
+	Backup backupCmd     `cmd:"" help:"Back up the cluster state (no disks) to a file."`
+	Off    confirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm after a restore that the old machines are off, so that VMs start at once."`
 
 	Settings settingsCmd `cmd:"" help:"Show or change leases, overcommit and network rules."`
 }
@@ -31,52 +25,6 @@ type Cmd struct {
 // AdvertiseFlag is for commands that make the local cluster open a port.
 type AdvertiseFlag struct {
 	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
-}
-
-// NodeFlags configure the node that a command starts if none runs on this machine.
-type NodeFlags struct {
-	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
-	AllowInput []string `placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any."`
-}
-
-// demand returns the node to start for a command that creates or joins a cluster.
-func (f *NodeFlags) demand() local.Demand {
-	return local.Demand{Policy: local.StartAlways, NoInit: true, Allow: f.Allow, AllowInputs: f.AllowInput}
-}
-
-type initCmd struct {
-	CA          string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
-	NetworkCIDR string `name:"network-cidr" placeholder:"CIDR" help:"IPv4 range of the default network (default: a /16 that overlaps no route)."`
-	AdvertiseFlag
-	NodeFlags
-	SettingsFlags
-}
-
-func (c *initCmd) LocalNode() local.Demand { return c.demand() }
-
-func (c *initCmd) Run(s *session.Session) error {
-	settings, err := c.toSettings("blixard cluster init", resource.DefaultSettings())
-	if err != nil {
-		return err
-	}
-	ca, err := readCA(c.CA)
-	if err != nil {
-		return err
-	}
-	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
-		Settings: settings, Ca: ca, Advertise: c.Advertise, NetworkCidr: c.NetworkCIDR,
-	})
-	if err != nil {
-		return err
-	}
-	if err := awaitMember(s, r, true); err != nil {
-		return err
-	}
-	if !s.Format.IsData() {
-		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
-		return nil
-	}
-	return s.PrintData(r)
 }
 
 // getCluster returns the brief status, which lists only the servers.

@@ -1,3 +1,3 @@
 // Package cluster has the commands for a cluster as a whole: its nodes, settings, networks, events and
-// users. The commands serve, up and down run nodes on this machine.
+// users, and its web console. The commands that run or change the node of this machine are in package host.
 package cluster

@@ -23,7 +23,7 @@ import (
 // evict removes a node that is not trusted. A server has the CA's key, and can pose as any other server. So the
 // command talks only to the node of this machine, or to a server whose key the context has recorded.
 func (c *removeCmd) evict(s *session.Session) error {
-	ca, err := readCA(c.CA)
+	ca, err := ReadCA(c.CA)
 	if err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func stepsAfterNewKeys(s *session.Session, r *blixardv1.Authority, holder string
 		each("blixard secret create %s --replace FILE", r.ExposedSecrets), each("blixard vm key --replace %s", r.ExposedHostKeys))...)
 	var members, absent []string
 	for _, u := range users.Users {
-		members = append(members, fmt.Sprintf("user %s (%s, since %s)", u.Name, roleText(u.Role), output.Date(u.CreateTime)))
+		members = append(members, fmt.Sprintf("user %s (%s, since %s)", u.Name, RoleText(u.Role), output.Date(u.CreateTime)))
 	}
 	for _, k := range contactsOf(r.Servers) {
 		members = append(members, fmt.Sprintf("server %s (%s)", k.Name, k.Address))

@@ -23,7 +23,7 @@ type LoginCmd struct {
 }
 
 func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
-	token, err := readToken(t, c.Token, loginCommand)
+	token, err := ReadToken(t, c.Token, loginCommand)
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	remote.OnServers(func(list []string) { servers = list })
 	r, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
 	if err != nil {
-		return adviseInvitation(err, "blixard user invite NAME")
+		return AdviseInvitation(err, "blixard user invite NAME")
 	}
 	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Given: given, Invitation: token.Hash()}
 	l.Keys = contactsOf(r.ServerKeys)
@@ -67,7 +67,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 		fmt.Fprintln(t.Err, "The cluster has one server. After others have joined, run any command here, so that this context stores their addresses.")
 	}
 	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. %s\n", output.OneLine(l.User),
-		roleText(r.User.GetRole()), describeCurrent(name)))
+		RoleText(r.User.GetRole()), describeCurrent(name)))
 }
 
 // describeCurrent returns whether later commands use the current context. Variables have precedence.

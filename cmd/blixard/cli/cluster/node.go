@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// NodeCmd is 'blixard node'.
+// NodeCmd has the commands of 'blixard node' that work from any machine.
 type NodeCmd struct {
 	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
@@ -29,7 +29,6 @@ type NodeCmd struct {
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Restore  nodeRestoreCmd    `cmd:"" help:"End a drain. VMs that it stopped are started; moved VMs stay where they are."`
-	Restart  nodeRestartCmd    `cmd:"" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`
 }
 
 type nodeListCmd struct {
@@ -191,7 +190,7 @@ func nodeTable(nodes ...*blixardv1.Node) output.Table {
 		}
 		t.AddRow(n.GetName(),
 			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime()),
-			n.GetUid(), st.GetAddress(), disk, hypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
+			n.GetUid(), st.GetAddress(), disk, HypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
 		)
 		if why := st.GetVoteMessage(); why != "" {
 			t.Notes = append(t.Notes, why)
@@ -231,7 +230,8 @@ func nodeStatus(n *blixardv1.Node) string {
 	return strings.Join(s, ",")
 }
 
-func hypervisorsText(list []*blixardv1.NodeHypervisor) string {
+// HypervisorsText returns a node's hypervisors, for a table.
+func HypervisorsText(list []*blixardv1.NodeHypervisor) string {
 	var s []string
 	for _, h := range list {
 		name := output.KebabCase(h.GetHypervisor().String(), "HYPERVISOR_")

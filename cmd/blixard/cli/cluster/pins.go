@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -171,4 +173,9 @@ func checkLock(lock []byte, p *blixardv1.Pins) error {
 	}
 	return &failure.Failure{Code: failure.ExitUsage, What: "the pins are not changed", Why: strings.TrimPrefix(err.Error(), "nixflake: "),
 		Next: "run 'blixard vm render -f SPEC -o DIR' with the same references; then run 'nix flake lock path:DIR', and use DIR/flake.lock"}
+}
+
+// LongHelp has the help texts that don't fit in the line of their flag.
+var LongHelp = kong.Vars{
+	"pins_file_help": "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
 }

@@ -40,9 +40,9 @@ type SettingsFlags struct {
 	CatchUpRate    *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
 }
 
-// toSettings returns the settings in the flags, which will override those in current. If the lease is
+// ToSettings returns the settings in the flags, which will override those in current. If the lease is
 // too short, the error suggests a valid command.
-func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
+func (f *SettingsFlags) ToSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
 	s := &blixardv1.Settings{BlockLan: f.BlockLAN}
 	draft.SetIfGiven(&s.CatchUpBytesPerSecond, (*uint64)(f.CatchUpRate))
 	if err := draft.CopiesFlag(&s.DefaultCopies, "--default-copies", f.DefaultCopies); err != nil {
@@ -124,7 +124,7 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	given, err := c.toSettings("blixard cluster settings set", old)
+	given, err := c.ToSettings("blixard cluster settings set", old)
 	if err != nil {
 		return err
 	}

@@ -13,9 +13,9 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -32,7 +32,7 @@ func printToken(s *session.Session, m *blixardv1.CreateTokenRequest, intro, comm
 	if err != nil {
 		return err
 	}
-	if token, err := mtls.ParseToken(r.Secret); err == nil && daemon.IsLoopback(token.Addresses[0]) {
+	if token, err := mtls.ParseToken(r.Secret); err == nil && client.IsLoopback(token.Addresses[0]) {
 		fmt.Fprintf(s.Err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
 	}
 	if r.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
@@ -64,7 +64,7 @@ func (c *tokenListCmd) Run(s *session.Session) error {
 	}
 	tab := output.Table{Head: []string{"ID", "KIND", "NAME", "ROLE", "EXPIRES", "CREATOR"}}
 	for _, t := range r.Tokens {
-		id, role := fmt.Sprint(t.Id), roleText(t.Role)
+		id, role := fmt.Sprint(t.Id), RoleText(t.Role)
 		if t.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE {
 			if role = "auto"; t.NodeRole != 0 {
 				role = output.KebabCase(t.NodeRole.String(), "NODE_ROLE_")
@@ -91,20 +91,20 @@ func (c *tokenRevokeCmd) Run(s *session.Session) error {
 
 // The commands that invitations begin with.
 const (
-	joinCommand  = "blixard cluster join"
+	JoinCommand  = "blixard cluster join"
 	loginCommand = "blixard login"
 )
 
-// readToken returns the token in an argument, or in standard input for "-". Both may have the whole
+// ReadToken returns the token in an argument, or in standard input for "-". Both may have the whole
 // line of the invitation, which must then be one for command.
-func readToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
+func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	if arg == "-" {
 		lines := bufio.NewScanner(io.LimitReader(t.In, 1<<16))
 		for !strings.Contains(arg, mtls.TokenPrefix) && lines.Scan() { // 'ssh -t' and 2>&1 add other lines
 			arg = lines.Text()
 		}
 	}
-	for _, other := range []string{joinCommand, loginCommand} {
+	for _, other := range []string{JoinCommand, loginCommand} {
 		if other != command && strings.Contains(arg, other+" "+mtls.TokenPrefix) {
 			return nil, &failure.Failure{Code: failure.ExitUsage, What: "the invitation is not for '" + command + "'", Next: "pass it to '" + other + "'"}
 		}
@@ -119,8 +119,8 @@ func readToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	return token, nil
 }
 
-// adviseInvitation names the command that replaces an invitation which a cluster has rejected.
-func adviseInvitation(err error, invite string) error {
+// AdviseInvitation names the command that replaces an invitation which a cluster has rejected.
+func AdviseInvitation(err error, invite string) error {
 	if connect.CodeOf(err) != connect.CodeUnauthenticated {
 		return err
 	}

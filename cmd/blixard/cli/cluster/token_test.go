@@ -18,7 +18,7 @@ func TestReadTokenAcceptsWhatInvitePrints(t *testing.T) {
 		token[:20] + "\n" + token[20:]:                                             false,
 		"":                                                                         false,
 	} {
-		got, err := readToken(&output.Terminal{In: strings.NewReader(input)}, "-", joinCommand)
+		got, err := ReadToken(&output.Terminal{In: strings.NewReader(input)}, "-", JoinCommand)
 		if (err == nil) != isValid || isValid && got.String() != token {
 			t.Errorf("%q: %v, %v", input, got, err)
 		}

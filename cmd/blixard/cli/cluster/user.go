@@ -36,7 +36,7 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 	role, note := blixardv1.Role_ROLE_VIEWER, ""
 	for _, u := range r.Users {
 		if u.Name == c.Name {
-			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+roleText(u.Role)+". "
+			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+RoleText(u.Role)+". "
 		}
 	}
 	if c.Role != nil {
@@ -92,7 +92,7 @@ func (c *userRemoveCmd) Run(s *session.Session) error {
 func userTable(users ...*blixardv1.User) output.Table {
 	tab := output.Table{Head: []string{"NAME", "ROLE", "AGE"}, Wide: []string{"KEY"}}
 	for _, u := range users {
-		tab.AddRow(u.Name, u.Name, roleText(u.Role), output.Age(u.CreateTime), cmp.Or(u.Key, "-"))
+		tab.AddRow(u.Name, u.Name, RoleText(u.Role), output.Age(u.CreateTime), cmp.Or(u.Key, "-"))
 	}
 	return tab
 }
@@ -101,4 +101,5 @@ func parseRole(name string) blixardv1.Role {
 	return blixardv1.Role(blixardv1.Role_value["ROLE_"+strings.ToUpper(name)])
 }
 
-func roleText(r blixardv1.Role) string { return output.KebabCase(r.String(), "ROLE_") }
+// RoleText returns the name of a role on the command line.
+func RoleText(r blixardv1.Role) string { return output.KebabCase(r.String(), "ROLE_") }

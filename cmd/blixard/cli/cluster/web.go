@@ -19,7 +19,7 @@ import (
 // WebCmd is 'blixard web'.
 type WebCmd struct {
 	Port uint16 `placeholder:"PORT" help:"Port on 127.0.0.1 (default: a free one)."`
-	Open bool   `negatable:"" default:"true" help:"Open the login file with the program in BROWSER, or with xdg-open."`
+	Open bool   `negatable:"" default:"true" help:"Open the login file with the program in BROWSER, or with the default browser."`
 }
 
 func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {

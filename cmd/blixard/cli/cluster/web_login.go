@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"syscall"
 )
 
@@ -41,9 +42,19 @@ func (f loginFile) remove() { os.Remove(string(f)) }
 
 // open runs the user's browser, and reports a failure to w.
 func (f loginFile) open(w io.Writer) {
-	cmd := exec.Command(cmp.Or(os.Getenv("BROWSER"), "xdg-open"), f.url())
+	cmd := exec.Command(browserProgram(), f.url())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Ctrl-C must not end the browser
 	if err := cmd.Run(); err != nil {
 		fmt.Fprintf(w, "Cannot start a browser (%v). Open the file yourself.\n", err)
 	}
+}
+
+func browserProgram() string {
+	if program := os.Getenv("BROWSER"); program != "" {
+		return program
+	}
+	if runtime.GOOS == "darwin" {
+		return "open"
+	}
+	return "xdg-open"
 }

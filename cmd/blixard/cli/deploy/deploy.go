@@ -13,13 +13,12 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
-// DeployCmd is 'blixard deploy'.
-type DeployCmd struct {
+// Cmd is 'blixard deploy'.
+type Cmd struct {
 	Source string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
 	File   []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
 	Fleet  string   `short:"p" placeholder:"NAME" help:"Name of the fleet (default: that of the project, or blixard.fleet of the flake)."`
@@ -49,12 +48,12 @@ type DeployCmd struct {
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
 }
 
-func (*DeployCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*Cmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 // usesServices reports whether the command needs more of its source than the name.
-func (c *DeployCmd) usesServices() bool { return !c.Down && !c.Rollback }
+func (c *Cmd) usesServices() bool { return !c.Down && !c.Rollback }
 
-func (c *DeployCmd) checkFlags(flags *session.Flags) error {
+func (c *Cmd) checkFlags(flags *session.Flags) error {
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
 		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
@@ -78,11 +77,11 @@ func (c *DeployCmd) checkFlags(flags *session.Flags) error {
 	return draft.CopiesFlag(new(uint32), "--copies", c.Copies)
 }
 
-func (c *DeployCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
+func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener, openBuilder BuilderOpener) error {
 	if err := c.checkFlags(flags); err != nil {
 		return err
 	}
-	src, err := c.openSource(ctx)
+	src, err := c.openSource(ctx, openBuilder)
 	if err != nil {
 		return err
 	}
@@ -113,7 +112,7 @@ func checkFleetName(name string) error {
 	return nil
 }
 
-func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
+func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
 	if err := c.resolve(s, src); err != nil {
 		return err
 	}
@@ -142,7 +141,7 @@ func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source,
 }
 
 // propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs.
-func (c *DeployCmd) propose(s *session.Session, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
 	s.RenewTimeout(session.BuildTimeout)
 	plan, text, err := c.plan(s, src)
 	if err != nil || proto.Equal(text, confirmed) {
@@ -160,7 +159,7 @@ func (c *DeployCmd) propose(s *session.Session, src *source, confirmed *blixardv
 }
 
 // printResult prints the VMs after a change, or the plan with its VMs as data.
-func (c *DeployCmd) printResult(s *session.Session, plan *rollout.Plan, text *blixardv1.DeployPlan) error {
+func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, text *blixardv1.DeployPlan) error {
 	if s.Format.IsTable() && (c.DryRun || c.Down || !text.Changes) {
 		return nil
 	}

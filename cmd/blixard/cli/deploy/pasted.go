@@ -25,7 +25,7 @@ import (
 type PastedDeployer struct{ Session *session.Session }
 
 // defaultDeploy returns the command without flags.
-func defaultDeploy() *DeployCmd { return &DeployCmd{BootCheck: true, BootTimeout: 5 * time.Minute} }
+func defaultDeploy() *Cmd { return &Cmd{BootCheck: true, BootTimeout: 5 * time.Minute} }
 
 // Plan returns the plan of --dry-run.
 func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {

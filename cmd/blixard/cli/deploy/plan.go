@@ -18,7 +18,7 @@ import (
 )
 
 // plan returns the plan for a source, and its description.
-func (c *DeployCmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
 	p, err := deploy.Plan(s.Context(), s.API, src.fleet, rollout.Options{
 		Owner: rollout.Owner{Source: src.origin}, Down: c.Down, Rollback: c.Rollback, Prune: c.Prune, DeleteData: c.Volumes,
 		Copies: *cmp.Or(c.Copies, new(uint32)), BuildHere: c.BuildHere,
@@ -66,7 +66,7 @@ func firstObstacle(p *rollout.Plan) error {
 	return f
 }
 
-func (c *DeployCmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
+func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 	const maxDifferences = 3
 	var text strings.Builder
 	columns := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)

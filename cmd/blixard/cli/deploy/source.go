@@ -20,7 +20,6 @@ import (
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
-	"github.com/blixard/blixard/vmm/nix"
 )
 
 const flakeFile = "flake.nix"
@@ -31,8 +30,8 @@ type source struct {
 	// origin tells sources apart: see rollout.Owner.
 	origin  string
 	project *specfile.Fleet
-	flake   string    // a reference
-	nix     *localNix // with --build-here
+	flake   string  // a reference
+	nix     Builder // with --build-here
 	// unreadable is as in EvaluateFlakeResponse.
 	unreadable []string
 	// confirm returns an error unless the user accepts a plan.
@@ -48,12 +47,12 @@ func (src *source) noun() string {
 
 func (src *source) close() {
 	if src.nix != nil {
-		src.nix.close()
+		src.nix.Close()
 	}
 }
 
 // findFiles returns the files of the one source that the arguments name. A remote flake has none.
-func (c *DeployCmd) findFiles() ([]string, error) {
+func (c *Cmd) findFiles() ([]string, error) {
 	dir := cmp.Or(strings.TrimPrefix(c.Source, "path:"), ".")
 	switch info, err := os.Stat(dir); {
 	case len(c.File) > 0:
@@ -95,7 +94,7 @@ func realPath(path string) string {
 }
 
 // openSource finds the source, and reads it as far as that needs no cluster.
-func (c *DeployCmd) openSource(ctx context.Context) (*source, error) {
+func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*source, error) {
 	src := &source{fleet: &rollout.Fleet{Name: c.Fleet}, confirm: confirm}
 	if !c.usesServices() && c.Fleet != "" && c.Source == "" && len(c.File) == 0 {
 		return src, nil
@@ -128,15 +127,23 @@ func (c *DeployCmd) openSource(ctx context.Context) (*source, error) {
 		return nil, failure.Usagef("--pull, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
 	}
 	if c.BuildHere {
-		src.nix, err = openLocalNix(c.Nix)
+		src.nix, err = openBuilder(c.Nix)
 	}
 	return src, err
 }
 
-func (c *DeployCmd) selection() nix.Selection { return nix.Selection{Only: c.Only, Skip: c.Skip} }
+func (c *Cmd) selection() *blixardv1.VMSelection {
+	return &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip}
+}
+
+// selects reports whether --only and --skip include a service.
+func (c *Cmd) selects(name string) bool {
+	isWanted := len(c.Only) == 0 || slices.Contains(c.Only, name)
+	return isWanted && !slices.Contains(c.Skip, name)
+}
 
 // resolve completes the fleet with what depends on the cluster, and applies --only, --skip and --on.
-func (c *DeployCmd) resolve(s *session.Session, src *source) error {
+func (c *Cmd) resolve(s *session.Session, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
@@ -164,7 +171,7 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 		}
 	}
 	if p := src.project; p != nil {
-		p.Services = slices.DeleteFunc(p.Services, func(service *specfile.Service) bool { return !c.selection().Includes(service.Name) })
+		p.Services = slices.DeleteFunc(p.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
 		if err := project.Resolve(s, p, existing); err != nil {
 			return err
 		}
@@ -177,13 +184,13 @@ func (c *DeployCmd) resolve(s *session.Session, src *source) error {
 	}
 	src.fleet.Skipped = slices.DeleteFunc(names, func(name string) bool {
 		isUnknown := slices.Contains(src.unreadable, name) && existing[name] == nil // it may be a host
-		return isUnknown || c.selection().Includes(name) && !slices.Contains(src.fleet.Skipped, name)
+		return isUnknown || c.selects(name) && !slices.Contains(src.fleet.Skipped, name)
 	})
 	return nil
 }
 
 // refreshedLater returns the services whose source has each deploy pull or build their images. The question comes first.
-func (c *DeployCmd) refreshedLater(src *source) (names []string) {
+func (c *Cmd) refreshedLater(src *source) (names []string) {
 	if src.project == nil || c.Pull || !c.usesServices() {
 		return nil
 	}
@@ -196,14 +203,14 @@ func (c *DeployCmd) refreshedLater(src *source) (names []string) {
 }
 
 // provide gives the cluster the images, files and builds of a plan.
-func (c *DeployCmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
+func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
 	if src.project != nil && !c.Pull {
 		return project.Provide(s, src.project, false)
 	}
 	for _, g := range plan.Groups {
 		if src.nix != nil && slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.Build }) {
 			s.RenewTimeout(session.BuildTimeout)
-			if err := src.nix.uploadClosure(s, g.Name, g.Spec.GetFlake()); err != nil {
+			if err := src.nix.UploadClosure(s, g.Name, g.Spec.GetFlake()); err != nil {
 				return err
 			}
 		}
@@ -212,7 +219,7 @@ func (c *DeployCmd) provide(s *session.Session, src *source, plan *rollout.Plan)
 }
 
 // readFlake evaluates a flake, and sets the fleet of its source.
-func (c *DeployCmd) readFlake(s *session.Session, src *source) error {
+func (c *Cmd) readFlake(s *session.Session, src *source) error {
 	e, err := c.evaluateFlake(s, src)
 	switch src.fleet.Name = cmp.Or(c.Fleet, e.Fleet); {
 	case err != nil:
@@ -239,9 +246,9 @@ func (c *DeployCmd) readFlake(s *session.Session, src *source) error {
 	return nil
 }
 
-func (c *DeployCmd) evaluateFlake(s *session.Session, src *source) (draft.EvaluatedFlake, error) {
+func (c *Cmd) evaluateFlake(s *session.Session, src *source) (draft.EvaluatedFlake, error) {
 	if src.nix != nil {
-		return src.nix.evaluateFlake(s.Context(), src.flake, c.selection())
+		return src.nix.EvaluateFlake(s.Context(), src.flake, c.selection())
 	}
 	d := draft.New("")
 	if err := d.SetFlake("deploy", src.flake); err != nil {
@@ -251,5 +258,5 @@ func (c *DeployCmd) evaluateFlake(s *session.Session, src *source) (draft.Evalua
 		return draft.EvaluatedFlake{}, err
 	}
 	return draft.EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
-		Flake: d.Spec.GetFlake(), Require: c.On, Selection: &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip}})
+		Flake: d.Spec.GetFlake(), Require: c.On, Selection: c.selection()})
 }

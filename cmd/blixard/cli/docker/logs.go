@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // ParseTime sets a time from a flag, unless that is empty: a duration before now, RFC 3339 or a part of
@@ -100,8 +100,8 @@ func (w *LogWriter) filter(p []byte) (parts []logPart) {
 // appendPiece adds a piece of a line to the parts of its streams.
 func (w *LogWriter) appendPiece(parts []logPart, piece []byte) []logPart {
 	for _, b := range piece {
-		if b == agent.StderrBegin || b == agent.StderrEnd {
-			w.inStderr = b == agent.StderrBegin
+		if b == abi.StderrBegin || b == abi.StderrEnd {
+			w.inStderr = b == abi.StderrBegin
 			continue
 		}
 		if len(parts) == 0 || parts[len(parts)-1].stderr != w.inStderr {

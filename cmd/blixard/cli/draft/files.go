@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/rpc/deploy/specfile"
-	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/oci/erofs"
 )
 
@@ -42,7 +42,7 @@ func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *o
 		err = fmt.Errorf("%s is not a regular file or a directory", path)
 	}
 	if err == nil {
-		err = p.w.Finish(&erofs.Inode{Mode: erofs.TypeDir | 0o755, Entries: map[string]*erofs.Inode{container.ContentName: content}}, [16]byte{})
+		err = p.w.Finish(&erofs.Inode{Mode: erofs.TypeDir | 0o755, Entries: map[string]*erofs.Inode{abi.ContentName: content}}, [16]byte{})
 	}
 	if err != nil {
 		f.Close()
@@ -63,44 +63,67 @@ type filePacker struct {
 // pack returns the inode for a name in an open directory, or nil for a kind of file that can't be copied. Another user may be
 // replacing the files, so each is opened only once, and never through a symbolic link.
 func (p *filePacker) pack(dir int, name, path string) (*erofs.Inode, error) {
-	fd, err := unix.Openat(dir, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	// Opening a device can have effects, so the kind of the file is checked first.
 	var st unix.Stat_t
-	if err == nil {
-		defer unix.Close(fd)
-		err = unix.Fstat(fd, &st)
-	}
-	if err != nil {
+	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	id := [2]uint64{st.Dev, st.Ino}
-	if p.seen[id] != nil {
-		return p.seen[id], nil
+	if linked := p.seen[idOf(&st)]; linked != nil {
+		return linked, nil
 	}
-	i := &erofs.Inode{Mode: st.Mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(st.Mtim.Sec, 0), MtimeNs: uint32(st.Mtim.Nsec)}
+
 	switch st.Mode & unix.S_IFMT {
 	case unix.S_IFREG, unix.S_IFDIR:
+		return p.packContent(dir, name, path)
 	case unix.S_IFLNK:
 		target := make([]byte, unix.PathMax)
-		n, err := unix.Readlinkat(fd, "", target)
-		i.Target = string(target[:max(n, 0)])
-		return i, err
-	default:
-		p.leftOut = append(p.leftOut, path)
-		return nil, nil
+		n, err := unix.Readlinkat(dir, name, target)
+		if err != nil {
+			return nil, &fs.PathError{Op: "readlink", Path: path, Err: err}
+		}
+		link := inodeOf(&st)
+		link.Target = string(target[:n])
+		return link, nil
 	}
-	opened, err := unix.Open(fmt.Sprint("/proc/self/fd/", fd), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	p.leftOut = append(p.leftOut, path)
+	return nil, nil
+}
+
+// packContent packs a regular file or a directory. The name may have been replaced since pack checked it, so the
+// owner and the mode come from the open file, and a FIFO does not block the call.
+func (p *filePacker) packContent(dir int, name, path string) (*erofs.Inode, error) {
+	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	f := os.NewFile(uintptr(opened), path)
+	f := os.NewFile(uintptr(fd), path)
 	defer f.Close()
-	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
-		i.Entries, err = p.packEntries(f)
-	} else {
-		p.seen[id] = i
-		i.Data, err = p.w.Write(f)
+
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return nil, &fs.PathError{Op: "stat", Path: path, Err: err}
 	}
-	return i, err
+
+	inode := inodeOf(&st)
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		inode.Entries, err = p.packEntries(f)
+	case unix.S_IFREG:
+		p.seen[idOf(&st)] = inode
+		inode.Data, err = p.w.Write(f)
+	default:
+		err = fmt.Errorf("%s was replaced during the copy", path)
+	}
+	return inode, err
+}
+
+func idOf(st *unix.Stat_t) [2]uint64 {
+	return [2]uint64{uint64(st.Dev), st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
+}
+
+func inodeOf(st *unix.Stat_t) *erofs.Inode {
+	mode := uint32(st.Mode) //nolint:unconvert // Mode has 16 bits on macOS
+	return &erofs.Inode{Mode: mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(st.Mtim.Sec, 0), MtimeNs: uint32(st.Mtim.Nsec)}
 }
 
 func (p *filePacker) packEntries(dir *os.File) (map[string]*erofs.Inode, error) {

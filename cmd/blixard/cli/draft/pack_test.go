@@ -11,11 +11,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 func flakeRef(text, dir string) ref {
@@ -82,7 +82,7 @@ func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 		".gitignore": ".env\ntarget/\n*.qcow2\n", "infra/flake.nix": "{ }", "infra/.env": "TOKEN=1", "infra/new.nix": "{ }",
 		"infra/target/big": "x", "infra/sub/disk.qcow2": "x", "infra/sub/web.nix": "{ }", "other/private": "x",
 	} {
-		if err := daemon.WriteFile(filepath.Join(top, name), []byte(text), 0o644); err != nil {
+		if err := durable.WriteFileWithParents(filepath.Join(top, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -13,15 +13,16 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // RenderFlake writes the flake of a VM to dir. An empty uid stands for the name. parser may be nil.
-func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixflake.Pins, parser *daemon.Parser, dir string) error {
+func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixflake.Pins, parser *nixsyntax.Parser, dir string) error {
 	contents, err := d.ReadLocally()
 	if err != nil {
 		return err
@@ -47,7 +48,7 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 	}
 	if parser != nil {
 		err := parser.Parse(ctx, nixflake.InlineModules(files))
-		var bad *daemon.SyntaxError
+		var bad *nixsyntax.Error
 		if errors.As(err, &bad) {
 			return d.Locate(apierr.PublicDetail(bad.Refusal()))
 		}
@@ -117,12 +118,12 @@ func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) e
 				if executable {
 					mode = 0o755
 				}
-				return daemon.WriteFile(filepath.Join(path, filepath.FromSlash(name)), content, mode)
+				return durable.WriteFileWithParents(filepath.Join(path, filepath.FromSlash(name)), content, mode)
 			})
 		case f.Digest != "":
-			err = daemon.WriteFile(path, contents[f.Digest], 0o644)
+			err = durable.WriteFileWithParents(path, contents[f.Digest], 0o644)
 		default:
-			err = daemon.WriteFile(path, []byte(f.Text), 0o644)
+			err = durable.WriteFileWithParents(path, []byte(f.Text), 0o644)
 		}
 		if err != nil {
 			return err

@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
@@ -203,11 +203,11 @@ func (m *meter) Seek(offset int64, whence int) (int64, error) {
 
 // checkKernel rejects a file that no hypervisor can boot, and does not change the file offset.
 func checkKernel(f *os.File) error {
-	head, err := headOf(f, runner.KernelHead)
+	head, err := headOf(f, abi.KernelHead)
 	switch {
 	case err != nil:
 		return err
-	case !runner.IsKernel(head):
+	case !abi.IsKernel(head):
 		return errors.New("the file is not a Linux kernel: neither a bzImage (vmlinuz) nor an ELF file (vmlinux)")
 	}
 	return nil

@@ -11,7 +11,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 )
 
 // openOffline returns a session that the test must not use for calls.
@@ -20,7 +19,7 @@ func openOffline(t *testing.T, flags Flags) *Session {
 	t.Setenv("BLIXARD_CONTEXT_DIR", t.TempDir())
 	t.Setenv("BLIXARD_TOKEN", "")
 	flags.Server = []string{"127.0.0.1:1"}
-	s, err := Open(t.Context(), &flags, &output.Terminal{Out: io.Discard, Err: io.Discard, Format: output.FormatTable}, local.Demand{})
+	s, err := Open(t.Context(), &flags, &output.Terminal{Out: io.Discard, Err: io.Discard, Format: output.FormatTable}, Demand{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

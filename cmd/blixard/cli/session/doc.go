@@ -1,7 +1,7 @@
 // Package session connects a command to its cluster, and waits for the command's changes.
 //
 // Open finds the servers and the credentials in the flags, the environment or the current context.
-// Without any of these, it uses the node of this machine, and may start it.
+// Without any of these, it uses the node of this machine, which a NodeFinder may start.
 //
 // A session has two contexts. Context ends with the time limit, and is for calls. CommandContext ends only
 // with an interruption, and is for streams. A command may extend the default limit, but not --timeout.

@@ -13,9 +13,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session/contexts"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -64,15 +62,15 @@ func ParseServers(given []string) ([]string, error) {
 		}
 		host, port, err := net.SplitHostPort(a)
 		if err != nil {
-			host, port = strings.Trim(a, "[]"), daemon.DefaultPort
+			host, port = strings.Trim(a, "[]"), client.DefaultPort
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || strings.ContainsAny(host, "/ ") {
-			return nil, failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", a, daemon.DefaultPort)
+			return nil, failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", a, client.DefaultPort)
 		}
 		list = append(list, net.JoinHostPort(host, port))
 	}
 	if len(list) == 0 {
-		return nil, failure.Usagef("--server is empty: want HOST:PORT, such as 10.0.0.1:%s", daemon.DefaultPort)
+		return nil, failure.Usagef("--server is empty: want HOST:PORT, such as 10.0.0.1:%s", client.DefaultPort)
 	}
 	return list, nil
 }
@@ -86,7 +84,7 @@ func (f *Flags) OutputDir() (string, error) {
 }
 
 // credentials returns what a command shows to servers, and the servers that belong to that.
-func (f *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
+func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 	if node.NoInit && len(f.Server) == 0 {
 		return nil, nil, nil
 	}

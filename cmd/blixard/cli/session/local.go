@@ -1,23 +1,54 @@
 package session
 
 import (
-	"os"
+	"context"
+	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// LocalMachine returns the node that commands start on demand.
-func LocalMachine(t *output.Terminal) *local.Machine {
-	return local.NewMachine(os.Getenv("BLIXARD_DATA_DIR"), os.Getenv("BLIXARD_RUN_DIR"), LocalOutput(t))
+// A NodeFinder returns the address of the node of this machine, and starts the node if the demand allows that.
+type NodeFinder func(context.Context, *output.Terminal, Demand) (address string, err error)
+
+// StartPolicy determines when a command starts the node of this machine.
+type StartPolicy int
+
+const (
+	// StartUnlessDown starts an existing node, as after a reboot, but not after 'blixard down'.
+	StartUnlessDown StartPolicy = iota
+	// StartIfExists also starts the node after 'blixard down'.
+	StartIfExists
+	// StartAlways also creates the node.
+	StartAlways
+)
+
+// Demand describes what a command requires of the node of this machine.
+type Demand struct {
+	Policy StartPolicy
+	// NoInit is true if the command itself creates or joins a cluster.
+	NoInit bool
+	// Allow and AllowInputs are the flags of serve that such a command was given.
+	Allow, AllowInputs []string
 }
 
-// LocalOutput returns where package local prints its messages and progress.
-func LocalOutput(t *output.Terminal) local.Output {
-	p := t.NewProgress()
-	return local.Output{Messages: t.Err, Progress: func(line string) {
-		if p.Clear(); line != "" {
-			p.Set("%s", line)
-		}
-	}}
+// HasFlags reports whether the command was given flags of serve.
+func (d Demand) HasFlags() bool { return len(d.Allow)+len(d.AllowInputs) > 0 }
+
+// Flags returns the flags of serve that the command was given.
+func (d Demand) Flags() (flags []string) {
+	for _, kind := range d.Allow {
+		flags = append(flags, "--allow="+kind)
+	}
+	for _, input := range d.AllowInputs {
+		flags = append(flags, "--allow-input="+input)
+	}
+	return flags
+}
+
+// AlreadyRunningError returns the error for flags of serve that a running node can't get.
+func (d Demand) AlreadyRunningError() error {
+	list := strings.Join(d.Flags(), " ")
+	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
+		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -43,7 +42,7 @@ type Opener func() (*Session, error)
 
 // Open connects to the servers in the flags, or to the local cluster. --timeout limits all
 // calls of the session except streams, which use the context of the command.
-func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Demand) (*Session, error) {
+func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, findNode NodeFinder) (*Session, error) {
 	if flags.TimeLimit() <= 0 {
 		return nil, failure.Usagef("--timeout must be greater than 0, got %s", flags.TimeLimit())
 	}
@@ -61,7 +60,7 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	if len(flags.Server) == 0 {
 		limited, cancel := context.WithTimeout(ctx, flags.TimeLimit())
 		defer cancel()
-		server, err := LocalMachine(t).FindOrStart(limited, node)
+		server, err := findNode(limited, t, node)
 		if err != nil {
 			return nil, err
 		}

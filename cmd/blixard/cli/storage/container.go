@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -23,7 +22,7 @@ type PullCmd struct {
 	Platform string `hidden:"" help:"Guests are always linux/amd64."`
 }
 
-func (*PullCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*PullCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *PullCmd) Run(s *session.Session) error {
 	if err := draft.CheckPlatform(c.Platform); err != nil {
@@ -50,7 +49,7 @@ type LoadCmd struct {
 	Input string `short:"i" default:"-" placeholder:"FILE" help:"Archive of 'docker save' (default: standard input)." predictor:"file"`
 }
 
-func (*LoadCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*LoadCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *LoadCmd) Run(s *session.Session) error { return (&imageImportCmd{File: c.Input}).Run(s) }
 
@@ -59,7 +58,7 @@ type imageImportCmd struct {
 	Name string `arg:"" optional:"" help:"Name of the image (default: the names in the archive)."`
 }
 
-func (*imageImportCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*imageImportCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *imageImportCmd) Run(s *session.Session) error {
 	r, size, err := openArchive(c.File)

@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -32,7 +31,9 @@ type secretCreateCmd struct {
 	Label   []string `short:"l" sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the secret. Repeatable."`
 }
 
-func (*secretCreateCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*secretCreateCmd) LocalNode() session.Demand {
+	return session.Demand{Policy: session.StartAlways}
+}
 
 func (*secretCreateCmd) Help() string {
 	return `On a terminal, the command asks for the value. Examples:

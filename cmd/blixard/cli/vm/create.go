@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -25,7 +24,7 @@ type createCmd struct {
 	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never (default always)."`
 }
 
-func (*createCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*createCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *createCmd) Run(s *session.Session) error {
 	drafts, err := c.readDrafts(s.Terminal)

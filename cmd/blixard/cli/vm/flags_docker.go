@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // DockerFlags are the rarer flags of 'docker run'. Most are other ways to write another flag.
@@ -48,7 +48,7 @@ func (c *RunCmd) translateFlags() error {
 	if c.StopTimeout != nil {
 		c.StopGrace = max(time.Duration(min(*c.StopTimeout, 1e6))*time.Second, time.Millisecond) // 0 is the default of the cluster
 	}
-	if c.StopSignal != "" && agent.ParseSignal(c.StopSignal) == 0 {
+	if c.StopSignal != "" && abi.ParseSignal(c.StopSignal) == 0 {
 		return failure.Usagef("--stop-signal %s: want a signal such as HUP, SIGUSR1 or 15", c.StopSignal)
 	}
 	for i, name := range c.Network {

@@ -3,7 +3,6 @@ package vm
 import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -12,7 +11,7 @@ type keyCmd struct {
 	Replace bool   `help:"Create a new key, which takes effect at the next start."`
 }
 
-func (*keyCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*keyCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *keyCmd) Run(s *session.Session) error {
 	r, err := s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name})

@@ -16,10 +16,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // StartCmd is 'blixard start'.
@@ -30,7 +29,7 @@ type StartCmd struct {
 	NewDisks    []string `placeholder:"DISK" help:"Give up these missing disks, and start with new ones. Asks first."`
 }
 
-func (*StartCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartIfExists} }
+func (*StartCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartIfExists} }
 
 func (c *StartCmd) Run(s *session.Session) error {
 	if len(c.NewDisks) > 0 {
@@ -233,7 +232,7 @@ type KillCmd struct {
 }
 
 func (c *KillCmd) Run(s *session.Session) error {
-	signal := agent.ParseSignal(c.Signal)
+	signal := abi.ParseSignal(c.Signal)
 	if signal == 0 {
 		return failure.Usagef("--signal %s: want a signal such as HUP, SIGUSR1 or 15", c.Signal)
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/rpc/api/nixsyntax"
 )
 
 // These commands write the input for Nix without contacting a cluster. The files that a spec refers
@@ -49,7 +49,7 @@ func (c *renderCmd) Run(ctx context.Context, g *session.Flags, t *output.Termina
 		}
 		pins.Lock = string(b)
 	}
-	parser := daemon.FindParser(c.Nix, slog.New(slog.DiscardHandler))
+	parser := nixsyntax.FindParser(c.Nix, slog.New(slog.DiscardHandler))
 	if c.Nix != "" && parser == nil {
 		return failure.Usagef("--nix %s: there is no nix-instantiate beside it", c.Nix)
 	}

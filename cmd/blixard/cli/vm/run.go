@@ -23,7 +23,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -63,7 +62,7 @@ type RunCmd struct {
 	localMounts []localMount
 }
 
-func (*RunCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*RunCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (*RunCmd) Help() string {
 	return `Examples:

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
 )
 
@@ -59,7 +60,7 @@ func checkAccess() *check {
 func (d doctor) checkPort(ctx context.Context) *check {
 	address, problem := d.Setting("BLIXARD_LISTEN", d.Config.Listen), failed
 	if address == daemon.NoPort {
-		address, problem = ":"+daemon.DefaultPort, warning // only other machines need the port
+		address, problem = ":"+client.DefaultPort, warning // only other machines need the port
 	}
 	if status, err := d.Node.Status(ctx); err == nil {
 		for _, n := range status.GetStatus().GetNodes() {
@@ -77,7 +78,7 @@ func (d doctor) checkPort(ctx context.Context) *check {
 		return problem(err.Error(), "correct listen in blixard.toml")
 	case d.ofRoot && d.Service.IsActive(ctx) && !d.IsRunning():
 		return ok("%s is in use; 'sudo blixard doctor' checks that the node has it", address)
-	case d.IsRunning() && address != ":"+daemon.DefaultPort:
+	case d.IsRunning() && address != ":"+client.DefaultPort:
 		return ok("the node listens at %s", address)
 	}
 	_, port, _ := net.SplitHostPort(address)

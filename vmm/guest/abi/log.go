@@ -1,4 +1,4 @@
-package agent
+package abi
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package deploy
+package host
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
@@ -25,7 +26,8 @@ type localNix struct {
 	fleet   *nix.Fleet
 }
 
-func openLocalNix(program string) (*localNix, error) {
+// OpenBuilder implements deploy.BuilderOpener.
+func OpenBuilder(program string) (deploy.Builder, error) {
 	dir, err := os.MkdirTemp("", "blixard-nix-")
 	if err != nil {
 		return nil, err
@@ -45,13 +47,13 @@ func openLocalNix(program string) (*localNix, error) {
 	return &localNix{builder: b, dir: dir}, nil
 }
 
-func (l *localNix) close() {
+func (l *localNix) Close() {
 	l.builder.Close()
 	os.RemoveAll(l.dir)
 }
 
-// evaluateFlake evaluates a flake. The files are not uploaded.
-func (l *localNix) evaluateFlake(ctx context.Context, reference string, selection nix.Selection) (e draft.EvaluatedFlake, err error) {
+// EvaluateFlake implements deploy.Builder.
+func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected *blixardv1.VMSelection) (e draft.EvaluatedFlake, err error) {
 	d := draft.New("")
 	if err := d.SetFlake("deploy", reference); err != nil {
 		return e, err
@@ -61,6 +63,7 @@ func (l *localNix) evaluateFlake(ctx context.Context, reference string, selectio
 		return e, err
 	}
 	record, _ := resource.SpecRecord(d.Spec, false) // a spec with only a flake always converts
+	selection := nix.Selection{Only: selected.GetOnly(), Skip: selected.GetSkip()}
 	l.fleet, err = l.builder.Evaluate(ctx, record.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(contents[digest])), nil
 	})
@@ -71,8 +74,8 @@ func (l *localNix) evaluateFlake(ctx context.Context, reference string, selectio
 	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms, Skipped: l.fleet.Skipped, Unreadable: l.fleet.Unreadable}, err
 }
 
-// uploadClosure builds an evaluated VM, and makes the result the source of its spec.
-func (l *localNix) uploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
+// UploadClosure implements deploy.Builder.
+func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
 	f, err := os.CreateTemp(l.dir, "closure-")
 	if err != nil {
 		return err

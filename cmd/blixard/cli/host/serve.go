@@ -1,4 +1,4 @@
-package cluster
+package host
 
 import (
 	"cmp"
@@ -69,7 +69,6 @@ var LongHelp = kong.Vars{
 	"allow_help":        "VMs that may run programs on this host: process, nix or both (default: neither).",
 	"allow_input_help":  "Path or internal server that flakes may use as an input, or any. Repeatable.",
 	"registry_help":     "Registry that may have a private address, and may lack TLS. Repeatable.",
-	"pins_file_help":    "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
 }
 
 // BeforeReset gives this machine's node the environment of its service, before kong reads the environment.
@@ -170,7 +169,7 @@ func (a allowStore) machine() *local.Machine {
 func (a allowStore) IsUsed() bool { return a.machine().UsesSettings(context.Background()) }
 
 func (a allowStore) Replace(allow, inputs []string) error {
-	if err := a.machine().StoreFlags(local.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
+	if err := a.machine().StoreFlags(session.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
 		return err
 	}
 	a.cfg.Allow, a.cfg.Nix.AllowInputs = slices.Concat(a.allow, allow), slices.Concat(a.inputs, inputs)

@@ -1,4 +1,4 @@
-package cluster
+package host
 
 import (
 	"cmp"
@@ -11,26 +11,27 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-type joinCmd struct {
+// JoinCmd is 'blixard cluster join'.
+type JoinCmd struct {
 	Token string `arg:"" help:"Token from 'blixard node invite', or - for standard input."`
-	AdvertiseFlag
+	cluster.AdvertiseFlag
 	NodeFlags
 }
 
 // LocalNode leaves the flags out. The node applies them when it is admitted.
-func (c *joinCmd) LocalNode() local.Demand {
-	return local.Demand{Policy: local.StartAlways, NoInit: true}
+func (c *JoinCmd) LocalNode() session.Demand {
+	return session.Demand{Policy: session.StartAlways, NoInit: true}
 }
 
-func (c *joinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener) error {
-	token, err := readToken(t, c.Token, joinCommand)
+func (c *JoinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener) error {
+	token, err := cluster.ReadToken(t, c.Token, cluster.JoinCommand)
 	if err != nil {
 		return err
 	}
@@ -42,11 +43,11 @@ func (c *joinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener)
 	if err != nil {
 		return err
 	}
-	machine := session.LocalMachine(t)
+	machine := localMachine(t)
 	before := machine.StoredFlags()
 	r, err := s.API.Cluster.JoinCluster(s.Context(), request)
 	if err != nil {
-		return adviseInvitation(err, "blixard node invite")
+		return cluster.AdviseInvitation(err, "blixard node invite")
 	}
 	after := machine.StoredFlags()
 	if dropped := slices.DeleteFunc(before, func(flag string) bool { return slices.Contains(after, flag) }); len(dropped) > 0 {

@@ -1,4 +1,4 @@
-package cluster
+package host
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -42,7 +43,7 @@ func (c *UpCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) (
 		flags = append(flags, "--allow-path", path)
 	}
 	d, err := local.OpenDevCluster(local.DevConfig{Size: c.Nodes, Dir: c.Dir, Keep: c.Keep, Lease: c.Lease, Flags: append(flags, c.ServeFlag...)},
-		session.LocalOutput(t))
+		localOutput(t))
 	if err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func printWelcome(w io.Writer, d *local.DevCluster, nodes []*blixardv1.Node) err
 			if m.GetName() == n.Name {
 				st := m.GetStatus()
 				t.Rows = append(t.Rows, []string{n.Name, n.Address, fmt.Sprint(n.PID),
-					fmt.Sprint(st.GetCapacity().GetVcpus()), output.Size(st.GetCapacity().GetMemoryBytes()), hypervisorsText(st.GetHypervisors())})
+					fmt.Sprint(st.GetCapacity().GetVcpus()), output.Size(st.GetCapacity().GetMemoryBytes()), cluster.HypervisorsText(st.GetHypervisors())})
 			}
 		}
 	}
@@ -93,22 +94,23 @@ type DownCmd struct {
 func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	if err := session.LocalMachine(t).Down(limited, c.KeepVMs); err != nil {
+	if err := localMachine(t).Down(limited, c.KeepVMs); err != nil {
 		return err
 	}
 	fmt.Fprintln(t.Err, "The node of this machine is stopped, and does not start at boot. 'blixard run' or 'blixard start' starts it again.")
 	return nil
 }
 
-type nodeRestartCmd struct{}
+// NodeRestartCmd is 'blixard node restart'.
+type NodeRestartCmd struct{}
 
-func (c *nodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *NodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	if len(g.Server) > 0 || g.Context != "" {
 		return failure.Usagef("only the node of this machine can be restarted: run the command on the node's machine, without --server and --context")
 	}
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	if err := session.LocalMachine(t).Restart(limited); err != nil {
+	if err := localMachine(t).Restart(limited); err != nil {
 		return err
 	}
 	fmt.Fprintln(t.Err, "The daemon of this machine has restarted.")

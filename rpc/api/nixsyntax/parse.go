@@ -1,4 +1,9 @@
-package daemon
+// Package nixsyntax checks the syntax of the inline NixOS modules of a spec.
+//
+// A syntax error in an inline module should reach the user at once, not in a later build log. So a
+// server with Nix parses the modules before it accepts a spec. Parsing evaluates nothing, imports
+// nothing, and does not touch the store.
+package nixsyntax
 
 import (
 	"context"
@@ -15,11 +20,8 @@ import (
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/vmm/durable"
 )
-
-// A syntax error in an inline module should reach the user at once, not in a later build log. So a
-// server with Nix parses the modules before it accepts a spec. Parsing evaluates nothing, imports
-// nothing, and does not touch the store.
 
 // Parser checks the syntax of modules with a real Nix.
 type Parser struct {
@@ -49,15 +51,15 @@ func FindParser(nix string, log *slog.Logger) *Parser {
 	return &Parser{program: program, Slots: make(chan struct{}, 2), log: log}
 }
 
-// A SyntaxError is an error that Nix has found in one module.
-type SyntaxError struct {
+// An Error is a syntax error that Nix has found in one module.
+type Error struct {
 	file         string // as in nixflake.File
 	line, column string
 	message      string
 	source       string // the text of the line
 }
 
-func (e *SyntaxError) Error() string {
+func (e *Error) Error() string {
 	s := e.message
 	if e.line != "" {
 		s = fmt.Sprintf("line %s, column %s: %s", e.line, e.column, s)
@@ -68,7 +70,7 @@ func (e *SyntaxError) Error() string {
 	return s
 }
 
-// Parse parses modules. A *SyntaxError means that a module is invalid; any other error means that
+// Parse parses modules. An *Error means that a module is invalid; any other error means that
 // the check failed.
 func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 	if len(modules) == 0 {
@@ -85,10 +87,17 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
+	// Nix may report the real path of a file, and the temporary directory of macOS is below a link.
+	dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
+		return err
+	}
+
 	args := []string{"-c", fmt.Sprintf(`ulimit -t %d; ulimit -v %d; ulimit -c 0; exec "$@"`, parseCPU, parseMemoryKiB), "sh", p.program, "--parse"}
 	for _, m := range modules {
 		path := filepath.Join(dir, filepath.FromSlash(m.Path))
-		if err := WriteFile(path, []byte(m.Text), 0o600); err != nil {
+		if err := durable.WriteFileWithParents(path, []byte(m.Text), 0o600); err != nil {
 			return err
 		}
 		args = append(args, path)
@@ -115,7 +124,7 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 		return e
 	}
 	if s := cmd.ProcessState; s != nil && !s.Exited() { // killed by a resource limit or a stack overflow
-		return &SyntaxError{file: modules[0].Path, message: fmt.Sprintf("Nix could not parse the inline modules within %d s of CPU and %d GiB of memory (%s)",
+		return &Error{file: modules[0].Path, message: fmt.Sprintf("Nix could not parse the inline modules within %d s of CPU and %d GiB of memory (%s)",
 			parseCPU, parseMemoryKiB>>20, s)}
 	}
 	return fmt.Errorf("%s: %w: %s", p.program, err, strings.TrimSpace(said.String()))
@@ -125,7 +134,7 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 var errorPosition = regexp.MustCompile(`(?m)^ *at (/.*):([0-9]+):([0-9]+):$`)
 
 // readSyntaxError parses the output of Nix, and returns nil unless the error is in a file below dir.
-func readSyntaxError(said, dir string) *SyntaxError {
+func readSyntaxError(said, dir string) *Error {
 	_, rest, found := strings.Cut(said, "error:")
 	place := errorPosition.FindStringSubmatch(said)
 	if !found || place == nil {
@@ -135,20 +144,20 @@ func readSyntaxError(said, dir string) *SyntaxError {
 	if err != nil || !filepath.IsLocal(file) {
 		return nil
 	}
-	e := &SyntaxError{file: filepath.ToSlash(file), line: place[2], column: place[3]}
+	e := &Error{file: filepath.ToSlash(file), line: place[2], column: place[3]}
 	message, _, _ := strings.Cut(rest, "\n")
 	e.message = strings.TrimSpace(strings.ReplaceAll(message, place[1]+":", "line "))
 	for l := range strings.SplitSeq(rest, "\n") {
 		if number, text, ok := strings.Cut(l, "| "); ok && strings.TrimSpace(number) == e.line {
-			e.source = Shorten(strings.TrimSpace(text), 120)
+			e.source = shorten(strings.TrimSpace(text), 120)
 			break
 		}
 	}
 	return e
 }
 
-// Shorten limits a text to the given number of runes, and marks a cut with an ellipsis.
-func Shorten(s string, most int) string {
+// shorten limits a text to the given number of runes, and marks a cut with an ellipsis.
+func shorten(s string, most int) string {
 	if r := []rune(s); len(r) > most {
 		return string(r[:most-1]) + "…"
 	}
@@ -165,7 +174,7 @@ func (p *Parser) Check(ctx context.Context, spec *logv1.VMSpec) error {
 	if err == nil {
 		err = p.Parse(ctx, nixflake.InlineModules(files))
 	}
-	var e *SyntaxError
+	var e *Error
 	if errors.As(err, &e) {
 		return &apierr.Refusal{Detail: e.Refusal()}
 	}
@@ -177,7 +186,7 @@ func (p *Parser) Check(ctx context.Context, spec *logv1.VMSpec) error {
 }
 
 // Refusal converts e to an API error that names the field of the module.
-func (e *SyntaxError) Refusal() *logv1.Error {
+func (e *Error) Refusal() *logv1.Error {
 	d := &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "spec.nixos.modules",
 		Message: e.Error(), Advice: "correct the module; line 1 is its first line"}
 	var i int

@@ -1,4 +1,4 @@
-package cluster
+package host
 
 import (
 	"context"
@@ -22,7 +22,7 @@ func (c *DoctorCmd) Help() string {
 func (c *DoctorCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	report := doctor.Examine(ctx, session.LocalMachine(t))
+	report := doctor.Examine(ctx, localMachine(t))
 	table := output.Table{Head: []string{"CHECK", "RESULT", "DETAILS"}}
 	var failed []string
 	for _, check := range report.Checks {

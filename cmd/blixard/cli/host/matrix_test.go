@@ -1,4 +1,4 @@
-package deploy
+package host
 
 import (
 	"bytes"
@@ -13,12 +13,11 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // runMatrixNix runs the Nix of scripts/nix-matrix.
@@ -36,7 +35,7 @@ func runMatrixNix(t *testing.T, args ...string) []byte {
 
 func putFile(t *testing.T, path, content string) {
 	t.Helper()
-	if err := daemon.WriteFile(path, []byte(content), 0o755); err != nil {
+	if err := durable.WriteFileWithParents(path, []byte(content), 0o755); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -61,12 +60,12 @@ func writeFleetFlake(t *testing.T) string {
 
 func TestMatrixFleet(t *testing.T) {
 	dir := writeFleetFlake(t)
-	local, err := openLocalNix(os.Getenv("BLIXARD_NIX"))
+	local, err := OpenBuilder(os.Getenv("BLIXARD_NIX"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer local.close()
-	e, err := local.evaluateFlake(t.Context(), dir, nix.Selection{})
+	defer local.Close()
+	e, err := local.EvaluateFlake(t.Context(), dir, nil)
 	if err != nil || e.Fleet != "shop" || len(e.Vms) != 3 {
 		t.Fatalf("the fleet %q has %d VMs: %v", e.Fleet, len(e.Vms), err)
 	}
@@ -104,7 +103,7 @@ func TestMatrixFleet(t *testing.T) {
 			t.Errorf("%s has %v, want %v (%v)", e.Vms[i].Name, got, want, err)
 		}
 	}
-	_, err = local.evaluateFlake(t.Context(), dir+"#failing.typo", nix.Selection{})
+	_, err = local.EvaluateFlake(t.Context(), dir+"#failing.typo", nil)
 	if want := "the evaluation of the VM typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("%v, want %s", err, want)
 	}

@@ -1,4 +1,4 @@
-package daemon
+package nixsyntax
 
 import (
 	"io"

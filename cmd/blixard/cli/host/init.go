@@ -1,0 +1,57 @@
+package host
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// NodeFlags configure the node that a command starts if none runs on this machine.
+type NodeFlags struct {
+	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	AllowInput []string `placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any."`
+}
+
+// demand returns the node to start for a command that creates or joins a cluster.
+func (f *NodeFlags) demand() session.Demand {
+	return session.Demand{Policy: session.StartAlways, NoInit: true, Allow: f.Allow, AllowInputs: f.AllowInput}
+}
+
+// InitCmd is 'blixard cluster init'.
+type InitCmd struct {
+	CA          string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	NetworkCIDR string `name:"network-cidr" placeholder:"CIDR" help:"IPv4 range of the default network (default: a /16 that overlaps no route)."`
+	cluster.AdvertiseFlag
+	NodeFlags
+	cluster.SettingsFlags
+}
+
+func (c *InitCmd) LocalNode() session.Demand { return c.demand() }
+
+func (c *InitCmd) Run(s *session.Session) error {
+	settings, err := c.ToSettings("blixard cluster init", resource.DefaultSettings())
+	if err != nil {
+		return err
+	}
+	ca, err := cluster.ReadCA(c.CA)
+	if err != nil {
+		return err
+	}
+	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
+		Settings: settings, Ca: ca, Advertise: c.Advertise, NetworkCidr: c.NetworkCIDR,
+	})
+	if err != nil {
+		return err
+	}
+	if err := awaitMember(s, r, true); err != nil {
+		return err
+	}
+	if !s.Format.IsData() {
+		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
+		return nil
+	}
+	return s.PrintData(r)
+}

@@ -1,0 +1,30 @@
+package host
+
+import (
+	"context"
+	"os"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/local"
+)
+
+// FindNode implements session.NodeFinder.
+func FindNode(ctx context.Context, t *output.Terminal, demand session.Demand) (string, error) {
+	return localMachine(t).FindOrStart(ctx, demand)
+}
+
+// localMachine returns the node that commands start on demand.
+func localMachine(t *output.Terminal) *local.Machine {
+	return local.NewMachine(os.Getenv("BLIXARD_DATA_DIR"), os.Getenv("BLIXARD_RUN_DIR"), localOutput(t))
+}
+
+// localOutput returns where package local prints its messages and progress.
+func localOutput(t *output.Terminal) local.Output {
+	p := t.NewProgress()
+	return local.Output{Messages: t.Err, Progress: func(line string) {
+		if p.Clear(); line != "" {
+			p.Set("%s", line)
+		}
+	}}
+}

@@ -1,0 +1,24 @@
+package cli
+
+import "github.com/blixard/blixard/cmd/blixard/cli/host"
+
+// The commands for hosts. host_other.go declares the names of this file for other systems.
+type (
+	upCmd          = host.UpCmd
+	serveCmd       = host.ServeCmd
+	shutdownCmd    = host.ShutdownCmd
+	downCmd        = host.DownCmd
+	doctorCmd      = host.DoctorCmd
+	initCmd        = host.InitCmd
+	joinCmd        = host.JoinCmd
+	restoreCmd     = host.RestoreCmd
+	rejoinCmd      = host.RejoinCmd
+	nodeRestartCmd = host.NodeRestartCmd
+)
+
+var (
+	hostHelp      = host.LongHelp
+	childMain     = host.ChildMain
+	findLocalNode = host.FindNode
+	openBuilder   = host.OpenBuilder
+)

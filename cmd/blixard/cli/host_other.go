@@ -1,0 +1,69 @@
+//go:build !linux
+
+package cli
+
+import (
+	"context"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// The commands for hosts keep their names, so that a user who follows the manual gets an explanation.
+type (
+	upCmd          = linuxOnlyCmd
+	serveCmd       = linuxOnlyCmd
+	shutdownCmd    = linuxOnlyCmd
+	downCmd        = linuxOnlyCmd
+	doctorCmd      = linuxOnlyCmd
+	initCmd        = linuxOnlyCmd
+	joinCmd        = linuxOnlyCmd
+	restoreCmd     = linuxOnlyCmd
+	rejoinCmd      = linuxOnlyCmd
+	nodeRestartCmd = linuxOnlyCmd
+)
+
+const onlyClient = "nodes and their VMs run only on Linux, so Blixard is only a client on this machine"
+
+// linuxOnlyCmd accepts any flags and arguments, and fails.
+type linuxOnlyCmd struct {
+	Args []string `arg:"" optional:"" passthrough:"" help:"Ignored on this machine."`
+}
+
+// Help returns the detailed help text.
+func (*linuxOnlyCmd) Help() string { return "This command needs Linux: " + onlyClient + "." }
+
+func (*linuxOnlyCmd) Run(k *kong.Context) error {
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "'" + k.Selected().FullPath() + "' needs Linux",
+		Why:  onlyClient,
+		Next: "run the command on a Linux machine; 'blixard login TOKEN' uses its cluster from here",
+	}
+}
+
+var hostHelp = kong.Vars{}
+
+func childMain() func() int { return nil }
+
+func findLocalNode(context.Context, *output.Terminal, session.Demand) (string, error) {
+	return "", &failure.Failure{
+		Code: failure.ExitError,
+		What: "no cluster is selected, and a cluster on this machine needs Linux",
+		Why:  onlyClient,
+		Next: "run 'blixard user invite NAME' on a node, and 'blixard login TOKEN' here; 'blixard context list' shows earlier logins",
+	}
+}
+
+func openBuilder(string) (deploy.Builder, error) {
+	return nil, &failure.Failure{
+		Code: failure.ExitError,
+		What: "--build-here needs Linux",
+		Why:  "the flake is built in the same way as on a host",
+		Next: "leave out --build-here, so that the hosts build the flake",
+	}
+}

@@ -27,7 +27,7 @@ func TestLargeClusterConverges(t *testing.T) {
 		t.Fatalf("%s: %s\n%s", f.Promise, f.Text, strings.Join(f.Last, "\n"))
 	}
 	t.Logf("%v simulated, %d events, faults %v, checks %v", r.Simulated, r.Events, r.Faults, r.Checks)
-	if r.Checks["copies"] < 500 || r.Checks["histories"]+r.Checks["witness"] == 0 {
+	if r.Checks["instances"] < 500 || r.Checks["histories"]+r.Checks["witness"] == 0 {
 		t.Errorf("that is not large: %v", r.Checks)
 	}
 }

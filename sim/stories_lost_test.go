@@ -156,7 +156,7 @@ func testRemovedHost(t *testing.T, restart bool) {
 		return fault.Isolate{Node: world.Number(m.Index), For: 24 * time.Hour}
 	})
 	for _, name := range []string{"web", "db", "old"} {
-		s.MustDo(client.Delete, name, nil) // otherwise the wrong confirmation would cause two copies
+		s.MustDo(client.Delete, name, nil) // otherwise the wrong confirmation would cause two instances
 	}
 	s.awaitSuspect(host)
 	s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name, Off: true})

@@ -157,9 +157,9 @@ func TestOfflineMigrationStartsVMElsewhere(t *testing.T) {
 	s.CheckEnd()
 }
 
-// A drain is cancelled, or a host fails, during a migration. One copy of the guest runs in the end,
+// A drain is cancelled, or a host fails, during a migration. One instance runs in the end,
 // on another host if the drain continues.
-func TestInterruptedDrainLeavesOneCopy(t *testing.T) {
+func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 	for name, c := range map[string]struct {
 		disturb func(s *story, from, to *world.Machine)
 		empties bool

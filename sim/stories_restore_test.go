@@ -70,7 +70,7 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 					t.Fatal(op.Error)
 				}
 			}
-			// The checker placed objects first. The run continues, to show the second copy.
+			// The checker placed objects first. The run continues, to show the second instance.
 			for s.Elapsed()-began < 12*time.Minute && (s.Failure == nil || s.Failure.Promise == "a live VM is where it is placed") {
 				if s.Failure != nil {
 					t.Errorf("%v after the restore: %s", (s.Elapsed() - began).Round(time.Second), s.Failure.Text)
@@ -81,7 +81,7 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 			if f := s.Failure; f != nil {
 				s.Failure = nil
 				n, where := s.Live(uid)
-				t.Fatalf("%v after the restore: %d copies, on %v: %s: %s", (s.Elapsed() - began).Round(time.Second), n, where, f.Promise, f.Text)
+				t.Fatalf("%v after the restore: %d instances, on %v: %s: %s", (s.Elapsed() - began).Round(time.Second), n, where, f.Promise, f.Text)
 			}
 		})
 	}

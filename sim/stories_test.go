@@ -79,7 +79,7 @@ func TestLeaderCrashKeepsVMsRunning(t *testing.T) {
 }
 
 // The VM of a partitioned host ends by its lease deadline, and starts elsewhere after the window.
-// copiesChecker checks that the two never overlap.
+// instancesChecker checks that the two never overlap.
 func TestIsolatedHostLosesItsVM(t *testing.T) {
 	s := newStory(t, Config{})
 	s.MustDo(client.Create, "a", ReplaceVM())

@@ -20,7 +20,7 @@ import (
 //	world seed=4711 servers=3 hosts=1
 //	settings lease_ms=9000
 //	mix latency=2ms safety=1m0s clients=2
-//	breaks never two copies
+//	breaks never two instances
 //	12.5s (Call c1 Create vm3 vcpus=2)
 //	13s (Isolate n2 40s)
 //	13.2s (Drop n1>n3)

@@ -14,7 +14,7 @@
 // State has the queries. The methods that change it belong to the type tx, which holds the state and
 // the entry that is being applied. A new operation is a method of tx, and a case in dispatch.go.
 //
-// # Never two copies
+// # Never two instances
 //
 // An instance is identified by (uid, incarnation, attempt). From the entry that places it, an
 // instance counts as possibly running and keeps its resources. Only three events release it:

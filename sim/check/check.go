@@ -46,9 +46,9 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence", "copies",
+	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"intent", "layers", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
+	"instances", "intent", "layers", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
 	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares", "shims",
 	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
 	"updates", "volumes", "votes", "watch", "witness",
@@ -61,7 +61,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 	// layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
-		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &durabilityChecker{}, &logsChecker{}, &statesChecker{},
+		&instancesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},

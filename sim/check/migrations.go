@@ -43,7 +43,7 @@ func (ck *migrationsChecker) wasHandedOver(g *world.Guest) bool {
 	return ok && (h.guest == g || h.generation == g.Machine.Generation)
 }
 
-const everyWrite = "the running copy has every acknowledged write"
+const everyWrite = "the running instance has every acknowledged write"
 
 // MigrationProbes are the migration steps and crashes that a soak of migrations must reach.
 // MigrationEndedWhileHandedOver and TargetDiedWhileHandedOver are also counted, but are too rare to

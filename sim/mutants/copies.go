@@ -60,7 +60,7 @@ var copyBugs = []Mutant{
 		Story: recoverOldCopy, Config: twoHosts,
 	},
 	{
-		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoCopies, placed},
+		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoInstances, placed},
 		Story: hangWriters, Config: twoHostsSlowDeaths,
 	},
 	{Name: "FlakeVolumeMadeAgain", What: "the volumes of a flake are empty when they get copies", Caught: []string{newestBytes}, Harder: sim.Copies},

@@ -27,7 +27,7 @@ const (
 	logs         = "logs match"
 	capacity     = "capacity is never exceeded"
 	ledger       = "the ledger is the sum of the VMs"
-	twoCopies    = "never two copies"
+	twoInstances = "never two instances"
 	placed       = "a live VM is where it is placed"
 	mayBe        = "a VM is placed where it may be"
 	addressed    = "an address is one VM's"
@@ -87,7 +87,7 @@ const (
 	// Promises that stories exercise.
 	handed  = "a guest never continues after its hand-over"
 	memory  = "a guest continues with its memory"
-	wrote   = "the running copy has every acknowledged write"
+	wrote   = "the running instance has every acknowledged write"
 	noRight = "who has no right to run does not"
 	stays   = "what has left is not called back"
 	held    = "what is left of a VM is held"

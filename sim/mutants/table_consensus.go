@@ -106,7 +106,7 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "UidByName", What: "a VM's uid is made from its name",
-		Caught: []string{histories, once, placed, twoCopies},
+		Caught: []string{histories, once, placed, twoInstances},
 	},
 	// Upgrades.
 	{
@@ -162,15 +162,15 @@ var consensusBugs = []Mutant{
 	// Access.
 	{
 		Name: "SenderUnchecked", What: "a node does not compare a sender's id with its key",
-		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
+		Caught: []string{notForged, twoInstances, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "HostSpeaksAsServer", What: "a host may send the messages of servers",
-		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
+		Caught: []string{notForged, twoInstances, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "GrantFromHost", What: "a host accepts assignments from another host",
-		Caught: []string{twoCopies, placed}, Harder: sim.Intruders,
+		Caught: []string{twoInstances, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "RemovedServerEndorsed", What: "the endorsement of a server counts after its removal",

@@ -20,7 +20,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
-		Caught: []string{twoCopies, placed}, Story: drainAndRestore,
+		Caught: []string{twoInstances, placed}, Story: drainAndRestore,
 	},
 	{
 		Name: "DrainUnbounded", What: "a drain moves all VMs at once",
@@ -66,15 +66,15 @@ var hostBugs = []Mutant{
 	// Leases, fences and what they release.
 	{
 		Name: "NoTimer", What: "the kernel's timer does not ring, so a stopped shim outlives its deadline",
-		Caught: []string{twoCopies, placed}, Story: frozenHost, Few: true,
+		Caught: []string{twoInstances, placed}, Story: frozenHost, Few: true,
 	},
 	{
 		Name: "WallTimer", What: "the kernel's timer goes by the wall clock",
-		Caught: []string{twoCopies, placed}, Story: wallClockBack,
+		Caught: []string{twoInstances, placed}, Story: wallClockBack,
 	},
 	{
 		Name: "LateGrant", What: "a Grant counts for the newest Sync, whatever Sync it answers",
-		Caught: []string{twoCopies, placed}, Story: lateGrant, Config: quickRenewal,
+		Caught: []string{twoInstances, placed}, Story: lateGrant, Config: quickRenewal,
 	},
 	{
 		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
@@ -90,51 +90,51 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin again",
-		Caught: []string{twoCopies, placed}, Story: grantAcrossReboot, Config: oneServer,
+		Caught: []string{twoInstances, placed}, Story: grantAcrossReboot, Config: oneServer,
 	},
 	{
 		Name: "RebootAtOnce", What: "another boot of a host gets an epoch at once, while the one before may be alive",
-		Caught: []string{placed, twoCopies}, Story: clonedHost, Config: spareHost,
+		Caught: []string{placed, twoInstances}, Story: clonedHost, Config: spareHost,
 	},
 	{
 		Name: "GrantWhileFencing", What: "an epoch is granted between the proposal of its fence and the fence",
-		Caught: []string{twoCopies, placed}, Story: grantWhileFencing, Config: shortLeases,
+		Caught: []string{twoInstances, placed}, Story: grantWhileFencing, Config: shortLeases,
 	},
 	{
 		Name: "GrantByBelief", What: "who believes to lead grants without asking a quorum",
-		Caught: []string{twoCopies, placed}, Story: deposedLeaderGrants, Config: oneMoreHost,
+		Caught: []string{twoInstances, placed}, Story: deposedLeaderGrants, Config: oneMoreHost,
 	},
 	{
 		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
-		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+		Caught: []string{twoInstances, placed}, Harder: sim.Disasters,
 	},
 	{
 		Name: "StraysForgotten", What: "an operator's confirmation after a restore covers hosts that respond, whatever runs there",
-		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+		Caught: []string{twoInstances, placed}, Harder: sim.Disasters,
 	},
 	{
 		Name: "OwnLeaseForgotten", What: "the wait after a restore covers only those leases of VMs that are placed in the backup",
-		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "RestoreTrustsUncontained", What: "the wait after a restore ends although a VM may have outlived its lease",
-		Caught: []string{twoCopies}, Story: orphanAfterBackup, Config: uncontainedHost,
+		Caught: []string{twoInstances}, Story: orphanAfterBackup, Config: uncontainedHost,
 	},
 	{
 		Name: "FenceTrustsUncontained", What: "a fence releases a VM that may have outlived its lease",
-		Caught: []string{twoCopies}, Story: orphanOnEvictedHost, Config: uncontainedHost,
+		Caught: []string{twoInstances}, Story: orphanOnEvictedHost, Config: uncontainedHost,
 	},
 	{
 		Name: "SettingsShortenRestore", What: "the wait after a restore follows the present settings",
-		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "RestoreTrustsKillTime", What: "the wait after a restore has the kill time of the backup",
-		Caught: []string{twoCopies, placed}, Story: slowerKillsAfterBackup, Config: shortestLeases,
+		Caught: []string{twoInstances, placed}, Story: slowerKillsAfterBackup, Config: shortestLeases,
 	},
 	{
 		Name: "OffSurvivesRestore", What: "a host that is off in the backup needs no confirmation after a restore",
-		Caught: []string{twoCopies, placed}, Story: switchedOnAfterBackup, Config: shortLongLease,
+		Caught: []string{twoInstances, placed}, Story: switchedOnAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "OtherBootEndsOldLease", What: "a boot id that differs from that of the backup ends the leases of the earlier cluster",
@@ -146,47 +146,47 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
-		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",
-		Caught: []string{twoCopies, placed}, Story: hastyFence,
+		Caught: []string{twoInstances, placed}, Story: hastyFence,
 	},
 	{
 		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",
-		Caught: []string{twoCopies, placed, tooLong}, Story: shortenLease,
+		Caught: []string{twoInstances, placed, tooLong}, Story: shortenLease,
 	},
 	{
 		Name: "FenceOfOldTerm", What: "a fence counts in whatever term it was appended",
-		Caught: []string{twoCopies, placed}, Story: oldFence,
+		Caught: []string{twoInstances, placed}, Story: oldFence,
 	},
 	{
 		Name: "NewLeaderFencesAtOnce", What: "a new leader fences hosts that it has not heard of yet",
-		Caught: []string{twoCopies, placed},
+		Caught: []string{twoInstances, placed},
 	},
 	{
 		Name: "ClockBeforeInbox", What: "a daemon reads its clock before it takes a batch of inputs from its inbox",
-		Caught: []string{twoCopies, placed}, Story: grantAfterPause, Config: oneServerLongLease,
+		Caught: []string{twoInstances, placed}, Story: grantAfterPause, Config: oneServerLongLease,
 	},
 	{
 		Name: "DriftForgotten", What: "the window is too short for clocks that differ",
-		Caught: []string{twoCopies, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
+		Caught: []string{twoInstances, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "RaisedKillTimeIgnored", What: "the window leaves the default time for a kill, whatever the setting is",
-		Caught: []string{twoCopies, placed}, Story: slowerKills, Config: oneServerSlowDeaths,
+		Caught: []string{twoInstances, placed}, Story: slowerKills, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "KillTimeForgotten", What: "the window leaves no time for what was killed to die",
-		Caught: []string{twoCopies, placed}, Story: slowKills, Config: oneServerSlowDeaths,
+		Caught: []string{twoInstances, placed}, Story: slowKills, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "FenceReleasesLong", What: "the short window's fence releases what lives under the long lease",
-		Caught: []string{twoCopies, placed}, Story: isolateLongLease,
+		Caught: []string{twoInstances, placed}, Story: isolateLongLease,
 	},
 	{
 		Name: "ConsentSkipsWindow", What: "a VM that waits is gone when its owner deletes it, the long window notwithstanding",
-		Caught: []string{twoCopies, placed}, Story: deleteUnreachableVM,
+		Caught: []string{twoInstances, placed}, Story: deleteUnreachableVM,
 	},
 	{
 		Name: "FreedUnreported", What: "a deletion frees the name of a VM whose host has not reported it yet",
@@ -194,19 +194,19 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "ExitReleases", What: "the report that a VM has ended releases its placement",
-		Caught: []string{placed, twoCopies}, Harder: sim.GuestExits,
+		Caught: []string{placed, twoInstances}, Harder: sim.GuestExits,
 	},
 	{
 		Name: "CloneGranted", What: "a copy of a host is granted the epoch of the original",
-		Caught: []string{twoCopies, placed}, Story: clonedInPlace, Config: spareHost,
+		Caught: []string{twoInstances, placed}, Story: clonedInPlace, Config: spareHost,
 	},
 	{
 		Name: "LostAtOnce", What: "a host is given up as lost while what runs there has a lease",
-		Caught: []string{placed, twoCopies, volumes}, Story: lostAtOnce, Config: oneMoreHost,
+		Caught: []string{placed, twoInstances, volumes}, Story: lostAtOnce, Config: oneMoreHost,
 	},
 	{
 		Name: "LostUnderLongLease", What: "a host is given up as lost while what runs there has a long lease",
-		Caught: []string{placed, twoCopies, volumes}, Story: lostWhenFenced, Config: oneMoreHost,
+		Caught: []string{placed, twoInstances, volumes}, Story: lostWhenFenced, Config: oneMoreHost,
 	},
 	{
 		Name: "LostStartsAgain", What: "a VM that waited for a lost host starts without its volumes, its owner not asked",
@@ -214,7 +214,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "CloneRecognised", What: "a copy of a host on another machine is taken for the original",
-		Caught: []string{twoCopies, placed}, Story: clonedWhileCutOff, Config: sim.Config{Servers: 3, Hosts: 1, Spares: 4},
+		Caught: []string{twoInstances, placed}, Story: clonedWhileCutOff, Config: sim.Config{Servers: 3, Hosts: 1, Spares: 4},
 	},
 	{
 		Name: "LostIsGranted", What: "a host that was removed as lost, and responds again, gets leases",
@@ -222,7 +222,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "OffThoughResponding", What: "the VMs of a host start elsewhere because an operator confirms that it is off, while it responds",
-		Caught: []string{refusals.Refused, placed, twoCopies}, Story: offByMistake, Config: oneMoreHost,
+		Caught: []string{refusals.Refused, placed, twoInstances}, Story: offByMistake, Config: oneMoreHost,
 	},
 	{
 		Name: "FullHostTaken", What: "a host whose disk is nearly full gets new VMs",
@@ -251,7 +251,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "KillLies", What: "a kill is reported as done while the VM lives",
-		Caught: []string{atRest, twoCopies, keeps}, Harder: sim.IgnoredShutdowns,
+		Caught: []string{atRest, twoInstances, keeps}, Harder: sim.IgnoredShutdowns,
 	},
 	{
 		Name: "UnknownIsDeleted", What: "a VM that the backup of a restored cluster does not know is deleted",
@@ -401,14 +401,14 @@ var hostBugs = []Mutant{
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",
-		Caught: []string{timer, twoCopies},
+		Caught: []string{timer, twoInstances},
 	},
 	{
 		Name: "OutlivesItsShim", What: "a VM outlives its shim",
-		Caught: []string{twoCopies, placed, atRest},
+		Caught: []string{twoInstances, placed, atRest},
 	},
 	{
 		Name: "EarlierInstancesRun", What: "a host that has lost its database joins again while its old guests run",
-		Caught: []string{twoCopies, placed}, Story: hostWithoutDatabase,
+		Caught: []string{twoInstances, placed}, Story: hostWithoutDatabase,
 	},
 }

@@ -16,19 +16,19 @@ var vmBugs = []Mutant{
 	// Live migrations.
 	{
 		Name: "TargetRunsEarly", What: "a target is told that it may run before the switch",
-		Caught: []string{twoCopies, noRight, placed, memory}, Story: liveMigration,
+		Caught: []string{twoInstances, noRight, placed, memory}, Story: liveMigration,
 	},
 	{
 		Name: "SwitchUnchecked", What: "a switch is applied whatever has become of its migration",
-		Caught: []string{twoCopies, placed, memory}, Story: lastPieceLost,
+		Caught: []string{twoInstances, placed, memory}, Story: lastPieceLost,
 	},
 	{
 		Name: "HandedOverStarts", What: "a source starts a VM again that it has handed over, while the switch may be on its way",
-		Caught: []string{twoCopies, placed}, Story: sourceDiesHandedOver,
+		Caught: []string{twoInstances, placed}, Story: sourceDiesHandedOver,
 	},
 	{
 		Name: "HandedOverContinues", What: "a source resumes a guest that it has handed over, when the move has ended",
-		Caught: []string{handed, twoCopies}, Story: targetDiesLoaded,
+		Caught: []string{handed, twoInstances}, Story: targetDiesLoaded,
 	},
 	{
 		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is restarted needlessly",

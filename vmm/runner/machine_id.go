@@ -21,7 +21,7 @@ import (
 //	mac     permanent addresses of built-in network cards
 //
 // Placeholders and values on the disk (machine-id, host keys) are not used. With them, a clone would
-// pass for the original, and two copies of a VM would run.
+// pass for the original, and two instances of a VM would run.
 
 // machineIDs returns the identities of this machine, as "KIND:HASH" in ascending order. Files are
 // read below root.

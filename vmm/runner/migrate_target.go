@@ -67,7 +67,7 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 func (v *vm) onIncomingState(s driver.State) {
 	now := map[driver.State]vmm.Incoming{driver.Waiting: vmm.Listening, driver.Paused: vmm.Loaded}[s]
 	switch {
-	case s == driver.Running: // without a TakeOver, this could be a second copy
+	case s == driver.Running: // without a TakeOver, this could be a second instance
 		v.h.cfg.Log.Error("killing a guest that runs without permission", "vm", v.rec.Instance)
 		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 			v.h.cfg.Log.Error("failed to kill a guest that runs without permission", "vm", v.rec.Instance, "err", err)

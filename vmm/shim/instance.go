@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Instance names one running copy of a VM. Two copies of one VM never have the
+// Instance names one running process of a VM. Two processes of one VM never have the
 // same Instance, and at most one of them lives.
 type Instance struct {
 	UID string `json:"uid"` // the VM's; never its name, which can be reused

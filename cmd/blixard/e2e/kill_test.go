@@ -282,9 +282,9 @@ func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	c.Await("web", 20*time.Second, "runs", isRunning)
 }
 
-// The daemon is killed at a random moment of a start. Exactly one copy runs afterwards, and no
+// The daemon is killed at a random moment of a start. Exactly one instance runs afterwards, and no
 // process is orphaned.
-func TestKillDuringStartLeavesOneCopy(t *testing.T) {
+func TestKillDuringStartLeavesOneInstance(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	n := c.Node(c.otherIndex(c.Leader()))

@@ -25,7 +25,7 @@ func TestTenVMs(t *testing.T) {
 			o.settings = nil
 		}
 	})
-	vm := func(name string) []string { return c.createWitness(name) } // checked for two copies at the end
+	vm := func(name string) []string { return c.createWitness(name) } // checked for two instances at the end
 	if real {
 		guest := pushGuest(c)
 		patience = 5 * time.Minute

@@ -28,12 +28,12 @@ type roamer struct {
 	*Cluster
 	vm *logv1.VM
 
-	mu         sync.Mutex
-	consoles   []*os.File // one per stay on a host, in order
-	openInodes map[string]bool
-	stop       chan struct{}
-	watching   sync.WaitGroup
-	twoCopies  atomic.Pointer[string] // set if two copies ran
+	mu           sync.Mutex
+	consoles     []*os.File // one per stay on a host, in order
+	openInodes   map[string]bool
+	stop         chan struct{}
+	watching     sync.WaitGroup
+	twoInstances atomic.Pointer[string] // set if two instances ran
 }
 
 const (
@@ -74,9 +74,9 @@ func inodeOf(f *os.File) string {
 	return fmt.Sprint(st.Sys().(*syscall.Stat_t).Ino)
 }
 
-// watchForTwoCopies detects two guests that count at the same time: a console grows again after a
+// watchForTwoInstances detects two guests that count at the same time: a console grows again after a
 // later one has grown.
-func (r *roamer) watchForTwoCopies() {
+func (r *roamer) watchForTwoInstances() {
 	var history []int
 	sizes := map[int]int64{}
 	for {
@@ -106,7 +106,7 @@ func (r *roamer) watchForTwoCopies() {
 		for k, i := range history {
 			if seen[i] && k > 0 {
 				s := fmt.Sprintf("consoles grew in the order %v", history)
-				r.twoCopies.CompareAndSwap(nil, &s)
+				r.twoInstances.CompareAndSwap(nil, &s)
 			}
 			seen[i] = true
 		}
@@ -320,11 +320,11 @@ func watchRoamer(c *Cluster) *roamer {
 	r := &roamer{Cluster: c, openInodes: map[string]bool{}, stop: make(chan struct{})}
 	r.vm, _ = c.VM("roamer")
 	r.openConsoles()
-	r.watching.Go(r.watchForTwoCopies)
+	r.watching.Go(r.watchForTwoInstances)
 	c.t.Cleanup(func() {
 		close(r.stop)
 		r.watching.Wait()
-		if s := r.twoCopies.Load(); s != nil {
+		if s := r.twoInstances.Load(); s != nil {
 			c.t.Errorf("TWO COPIES: %s", *s)
 		}
 		if c.t.Failed() {

@@ -15,7 +15,7 @@ import (
 )
 
 // The witness is the program that the VMs of these tests run. Every few milliseconds, it appends a
-// heartbeat to a file that all nodes share. Two copies of a VM show up as overlapping heartbeats,
+// heartbeat to a file that all nodes share. Two instances of a VM show up as overlapping heartbeats,
 // independently of the cluster's state. Every test cluster checks this file at its end.
 
 const (

@@ -11,7 +11,7 @@ homepage: https://github.com/blixard/blixard
 description: |-
   microVMs on one machine or on a cluster
   Blixard runs container images, NixOS configurations and kernels as virtual
-  machines. It chooses a host for each VM and keeps the VM running. Two copies
+  machines. It chooses a host for each VM and keeps the VM running. Two instances
   of a VM never run.
 
 contents:

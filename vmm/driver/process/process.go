@@ -63,7 +63,7 @@ func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Run
 func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	p, a, i := b.Dir, b.Assignment, b.Instance
 	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		// The program's children could survive the lease, while the cluster starts a second copy.
+		// The program's children could survive the lease, while the cluster starts a second instance.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; " +
 			"the host starts the program as soon as the cluster has recorded this")
 	}

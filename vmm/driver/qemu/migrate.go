@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner/migrate"
 )
 
-// This file implements live migration for QEMU. The QMP command cont could create a second copy of the guest
+// This file implements live migration for QEMU. The QMP command cont could create a second instance of the guest
 // in three states:
 //   - on the source, during the switchover;
 //   - on the source, after the handover;

@@ -23,7 +23,7 @@ import (
 // migrate-continue. The source reports "completed" only when the target has acknowledged everything
 // (the return path).
 //
-// The command cont could create a second copy in two cases, so callers must not send it then. After
+// The command cont could create a second instance in two cases, so callers must not send it then. After
 // "completed", cont resumes the guest at the source. A target that is still loading remembers cont,
 // and runs the guest as soon as it is loaded.
 

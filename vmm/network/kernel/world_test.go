@@ -213,7 +213,7 @@ func (h *host) addGuest(name, network string, ports ...*logv1.PortForward) *gues
 	return h.startInstance(row)
 }
 
-// startInstance runs a copy of a VM on the host, whatever the table says.
+// startInstance runs an instance of a VM on the host, whatever the table says.
 func (h *host) startInstance(row *logv1.Endpoint) *guest {
 	g := &guest{Namespace: netnstest.New(h.w.t), EndpointInterface: row.Interfaces[0], row: row, host: h, tap: "blx" + row.Name}
 	h.Run("ip link add %s type veth peer name eth0 address %s mtu 1420 netns %s", g.tap, g.Mac, g.Path())

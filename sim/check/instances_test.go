@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-func TestTwoCopiesFailTheRun(t *testing.T) {
+func TestTwoInstancesFailTheRun(t *testing.T) {
 	w := newEnv(t)
 	for _, m := range w.Machines[:2] {
 		m.PowerOn()
@@ -19,7 +19,7 @@ func TestTwoCopiesFailTheRun(t *testing.T) {
 		world.Emit(w.World, world.GuestStarted{Guest: d.Guest})
 	}
 	if w.Failure == nil || !strings.Contains(w.Failure.Text, "n1:") || !strings.Contains(w.Failure.Text, "n2:") {
-		t.Fatalf("two copies are not seen: %v", w.Failure)
+		t.Fatalf("two instances are not seen: %v", w.Failure)
 	}
 }
 
@@ -36,7 +36,7 @@ func TestSecondForkFailsTheRun(t *testing.T) {
 			}
 			g := &world.Guest{Dir: &world.Dir{UID: "1-2"}, Machine: m}
 			g.Instance.UID = g.Dir.UID
-			ck := &copiesChecker{}
+			ck := &instancesChecker{}
 			ck.subscribe(w)
 			ck.onGuestStart(w, g)
 			if c.removed {

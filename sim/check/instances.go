@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// copiesChecker checks that at most one instance of a VM runs, across the process tables of all
+// instancesChecker checks that at most one instance of a VM runs, across the process tables of all
 // machines. An instance that awaits a migration, or is halted for one, runs no guest code and
 // doesn't count.
 //
@@ -16,11 +16,11 @@ import (
 //
 // The checker also checks that no instance is forked twice. A restore brings back VMs that were deleted after the backup.
 // If a host has removed such a VM on the order of the lost cluster, its attempts begin again.
-type copiesChecker struct {
+type instancesChecker struct {
 	forks map[shim.Instance]bool
 }
 
-func (ck *copiesChecker) subscribe(w *env) {
+func (ck *instancesChecker) subscribe(w *env) {
 	eachGeneration(w, func() { ck.forks = map[shim.Instance]bool{} })
 	on(w, func(e world.DirRemoved) {
 		if e.Machine.Generation < w.Generation {
@@ -28,11 +28,11 @@ func (ck *copiesChecker) subscribe(w *env) {
 		}
 	})
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.GuestResumed) { ck.checkSingleCopy(w, e.Guest) })
+	on(w, func(e world.GuestResumed) { ck.checkSingleInstance(w, e.Guest) })
 }
 
-func (ck *copiesChecker) onGuestStart(w *env, g *world.Guest) {
-	ck.checkSingleCopy(w, g)
+func (ck *instancesChecker) onGuestStart(w *env, g *world.Guest) {
+	ck.checkSingleInstance(w, g)
 	if ck.forks[g.Instance] {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", g.Machine.Name, g.Instance)
 	}
@@ -42,9 +42,9 @@ func (ck *copiesChecker) onGuestStart(w *env, g *world.Guest) {
 	}
 }
 
-// checkSingleCopy counts the running instances of a VM whose guest starts or resumes.
-func (ck *copiesChecker) checkSingleCopy(w *env, g *world.Guest) {
-	w.checks["copies"]++
+// checkSingleInstance counts the running instances of a VM whose guest starts or resumes.
+func (ck *instancesChecker) checkSingleInstance(w *env, g *world.Guest) {
+	w.checks["instances"]++
 	n, where := 0, ""
 	w.EachGuest(func(o *world.Guest) {
 		if o.Instance.UID == g.Instance.UID && o.MayRunCode() {
@@ -53,6 +53,6 @@ func (ck *copiesChecker) checkSingleCopy(w *env, g *world.Guest) {
 		}
 	})
 	if n > 1 {
-		w.FailRun("never two copies", "VM %s has %d live instances:%s", g.Instance.UID, n, where)
+		w.FailRun("never two instances", "VM %s has %d live instances:%s", g.Instance.UID, n, where)
 	}
 }

@@ -14,22 +14,22 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
-// A server at a new address may be a copy of a disk. A copy lacks the original's later votes and
+// A server at a new address may be a clone of a disk. A clone lacks the original's later votes and
 // entries, and the original may still run. Four rules keep Raft safe:
 //
 //  1. Each process adds a random start number to its disk. The cluster records the number only if
-//     the disk also has the number recorded before. So of two copies, only one continues.
+//     the disk also has the number recorded before. So of an original and its clone, only one continues.
 //  2. Leaders and candidates address their messages to the last number in their log, committed or
 //     not. A disk without that number ignores them. So the original stops counting at that entry.
 //  3. At a new address, a server takes no part in Raft. So the others commit the entry without
-//     either copy, and a majority has all earlier entries.
+//     either of them, and a majority has all earlier entries.
 //  4. The wait ends with a snapshot that contains the entry. The snapshot covers everything that
 //     the original has acknowledged.
 //
-// Config.Moved replaces rules 3 and 4 by the operator's statement that the disk is not a copy.
+// Config.Moved replaces rules 3 and 4 by the operator's statement that the disk is not a clone.
 
 // ErrOutdated means that the cluster has recorded a start of this server that its disk lacks.
-var ErrOutdated = errors.New("another copy of this server's data directory has started since the copy was made")
+var ErrOutdated = errors.New("this server has since started from another clone of its data directory")
 
 // Wait is the reason why a server at a new address takes no part in Raft. Zero: it takes part.
 type Wait uint8
@@ -272,7 +272,7 @@ func (s *server) handleHello(from uint64, h *logv1.Hello) {
 }
 
 // canReplace reports whether a server is gone, and the others have a quorum without it. Otherwise
-// a copy would displace a working original, or block it with an entry that can't be committed.
+// a clone would displace a working original, or block it with an entry that can't be committed.
 func (l *leader) canReplace(id uint64) bool {
 	voters, active := l.state.Meta().Voters, 0
 	for _, voter := range voters {

@@ -79,7 +79,7 @@ func (n *siteNode) copyDisk() *siteNode {
 	return c
 }
 
-// start runs a process with a copy of a disk.
+// start runs a process with a clone of a disk.
 func (s *site) start(disk *siteNode, cfg Config) *siteNode {
 	n := disk.copyDisk()
 	s.count++
@@ -298,7 +298,7 @@ func TestStartIsAnnouncedOnlyWhenDurable(t *testing.T) {
 	s.expectMember(s.start(n, Config{Address: "c"}))
 }
 
-func TestCopyWithOldNumberIsRefused(t *testing.T) {
+func TestCloneWithOldNumberIsRefused(t *testing.T) {
 	for _, cfg := range []Config{{Address: "x"}, {Address: "x", Moved: true}, {Address: "c"}} {
 		s := newSite(t, 3)
 		old := s.at["c"].copyDisk()
@@ -310,7 +310,7 @@ func TestCopyWithOldNumberIsRefused(t *testing.T) {
 	}
 }
 
-func TestCopyDoesNotDisplaceRunningOriginal(t *testing.T) {
+func TestCloneDoesNotDisplaceRunningOriginal(t *testing.T) {
 	for _, name := range []string{"a", "c"} {
 		s := newSite(t, 3)
 		n := s.start(s.at[name], Config{Address: "x", Moved: true, Level: 9})
@@ -318,12 +318,12 @@ func TestCopyDoesNotDisplaceRunningOriginal(t *testing.T) {
 		s.expectWait(n, WaitsForOriginal)
 		before := s.leader().lastIndex()
 		if s.expectMember(s.at[name]); s.leader().lastIndex() != before+1 {
-			t.Error("the copy has caused entries")
+			t.Error("the clone has caused entries")
 		}
 	}
 }
 
-func TestCopyGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
+func TestCloneGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
 	s := newSite(t, 3)
 	old := s.at["c"].copyDisk()
 	s.write()
@@ -356,7 +356,7 @@ func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
 	s.expectMember(n)
 }
 
-func TestCopyDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
+func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
 	s := newSite(t, 2)
 	a, b := s.at["a"], s.stop("b")
 	before := a.lastIndex()
@@ -558,7 +558,7 @@ func TestLastStartFollowsTheLog(t *testing.T) {
 	for _, c := range []struct{ index, node, previous, start, want uint64 }{
 		{0, 1, first, 6, first}, // is applied already
 		{1, 1, first, 7, 7},
-		{2, 1, first, 8, 7}, // a second copy
+		{2, 1, first, 8, 7}, // a second clone
 		{3, 2, 7, 9, 7},
 		{4, 1, 7, 10, 10},
 		{4, 1, 7, 0, 7}, // replaces the entry before

@@ -31,7 +31,7 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	v := newThreeNodes(t)
 	host := v.nodeIDs()[2]
 	for range 20 {
-		v.syncFromBoot(host, "a copy")
+		v.syncFromBoot(host, "a clone")
 		v.runFor(second)
 	}
 	if list := v.eventsOfType("HostCloned"); len(list) != 1 || list[0].Node != "n3" {
@@ -40,9 +40,9 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	if h := v.nodes[1].node.View().Node(host).Host; h.BootId != "boot" || h.Epoch != 1 || h.Suspect {
 		t.Fatalf("the clone disturbed its original: %v", h)
 	}
-	v.syncFromBoot(host, "another copy")
+	v.syncFromBoot(host, "another clone")
 	v.runFor(5 * second)
-	v.syncFromBoot(host, "another copy")
+	v.syncFromBoot(host, "another clone")
 	v.runFor(second)
 	if list := v.eventsOfType("HostCloned"); len(list) != 2 {
 		t.Fatalf("events of two clones: %v", list)

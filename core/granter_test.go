@@ -112,8 +112,8 @@ func TestLeaderRefusesLeases(t *testing.T) {
 		"unsearched":      {edits{isUnsearched}, hostSync(), "has not recorded this host's VMs"},
 		"same machine":    {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:original")), "has not joined"},
 		"unknown machine": {edits{isFenced, unleased}, hostSync(ofOtherBoot), "has not joined"},
-		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:copy")), "has not joined"},
-		"other machine":   {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:copy")), "leased"},
+		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:clone")), "has not joined"},
+		"other machine":   {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:clone")), "leased"},
 		"other boot":      {nil, hostSync(ofOtherBoot), "an earlier boot"},
 		"lapsed":          {nil, hostSync(withLapse), "the lease has expired"},
 	}, func(r *rig, c refusal) {
@@ -168,7 +168,7 @@ func TestSyncCausesProposalOncePerRetry(t *testing.T) {
 	longest := strings.Repeat("a", cluster.MaxAddress)
 	refused := func(r *rig) { r.host.Host.RefusedBoots = []string{"HostRefused other"} }
 	unleased := hasLease(logv1.LeaseClass_LEASE_CLASS_NONE, 0)
-	copied := hostSync(withoutEpoch, ofOtherBoot, onMachine("uuid:copy"))
+	copied := hostSync(withoutEpoch, ofOtherBoot, onMachine("uuid:clone"))
 	boot := &logv1.HostBootOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch, Facts: copied.Facts}
 	responds := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch}
 	type cause struct {

@@ -64,7 +64,7 @@ type Config struct {
 	Address string
 	// MachineAddresses are the addresses of a server that is not a host, as in Node.machine_addresses. Guests can't reach them.
 	MachineAddresses []string
-	// Moved is the operator's statement that this disk is not a copy. A server at a new address then
+	// Moved is the operator's statement that this disk is not a clone. A server at a new address then
 	// takes part in Raft if the others have no leader.
 	Moved bool
 	// ServerAddresses are more addresses at which the node looks for the servers.
@@ -222,7 +222,7 @@ func (n *Node) handleMessage(in Receive) {
 	if e.GetClusterId() != n.id.ClusterID || e.Generation != n.id.Generation || e.To != n.id.ID {
 		return
 	}
-	if n.server != nil && n.server.leading != nil && e.GetHello() == nil && e.GetDirectory() == nil { // a copy may send these
+	if n.server != nil && n.server.leading != nil && e.GetHello() == nil && e.GetDirectory() == nil { // a clone may send these
 		n.server.leading.recordLevel(e.From, e.Level)
 	}
 	if in.Raft != nil {

@@ -105,7 +105,7 @@ func (n *Node) ownAddress() string {
 }
 
 // followHost records the new address of a host. Only the boot that has the epoch can move the
-// host, so a copy of its disk can't.
+// host, so a clone of its disk can't.
 func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if m.Address == n.Address || m.Address == "" || len(m.Address) > cluster.MaxAddress ||
 		runsAsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {

@@ -292,7 +292,7 @@ func Intruders(c *Config) {
 	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
 }
 
-// Relocating moves and copies servers, among crashes and partitions.
+// Relocating moves and clones servers, among crashes and partitions.
 func Relocating(c *Config) {
 	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
 	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second

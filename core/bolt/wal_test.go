@@ -151,7 +151,7 @@ func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
 	}
 }
 
-// The operator of an outdated copy deletes only the database.
+// The operator of an outdated clone deletes only the database.
 func TestWALOfDeletedDatabaseIsIgnored(t *testing.T) {
 	c := crashAfterCheckpoints(t)
 	path := c.place(t, c.wal)

@@ -58,8 +58,8 @@ func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 	if r := b.sendRequest(b.revertCmd("s")); r.Error == nil || !strings.Contains(r.Error.Advice, "vm clone s") {
 		t.Fatal(r.Error)
 	}
-	b.mustAccept(&logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "copy", Memory: true}}})
-	if vm := b.VM("copy"); vm.GetRestore().GetUid() != p.Uid || vm.Placement.GetNodeId() != 1 {
+	b.mustAccept(&logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "clone", Memory: true}}})
+	if vm := b.VM("clone"); vm.GetRestore().GetUid() != p.Uid || vm.Placement.GetNodeId() != 1 {
 		t.Fatal(vm)
 	}
 }

@@ -267,15 +267,15 @@ func TestCloneStartsOnHostOfSnapshot(t *testing.T) {
 	cloned := func(name string) *logv1.VM {
 		return b.must(t, &logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: name}}})
 	}
-	vm := cloned("copy")
+	vm := cloned("clone")
 	if r := vm.Restore; r.GetUid() != p.Uid || r.Memory || !r.Clone || vm.Uid == b.VM("web").Uid || vm.Placement.GetNodeId() != 1 {
 		t.Fatal(vm)
 	}
 	if n := b.vmNeed(vm); n.Only != 1 {
 		t.Fatal(n)
 	}
-	b.mustAccept(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "copy", Run: true, Restart: true}}})
-	if b.VM("copy").Restore == nil {
+	b.mustAccept(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "clone", Run: true, Restart: true}}})
+	if b.VM("clone").Restore == nil {
 		t.Fatal("it would boot from nothing")
 	}
 	b.mustRefuse(t, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}}, "n1")
@@ -291,13 +291,13 @@ func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 	}{
 		{"replaced", "web", "NoHostFits", "no host can run it now", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, true},
 		{"waits", "web", "HostLost", "the snapshot s from which it was to resume is there, too", logv1.OnHostLoss_ON_HOST_LOSS_WAIT, false},
-		{"clone", "copy", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
+		{"clone", "clone", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := newSnapshotBench(t)
 			b.readySnapshot("s")
-			if c.vm == "copy" {
-				b.must(t, &logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "copy"}}})
+			if c.vm == "clone" {
+				b.must(t, &logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "clone"}}})
 			} else {
 				b.mustAccept(b.revertCmd("s"))
 			}
@@ -339,14 +339,14 @@ func TestLostSnapshotCancelsRestoreButNotClone(t *testing.T) {
 			b := newSnapshotBench(t)
 			p := b.readySnapshot("s")
 			// The clone's name sorts before the original's.
-			b.must(t, &logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "copy"}}})
+			b.must(t, &logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "clone"}}})
 			b.mustAccept(b.revertCmd("s"))
-			b.mustRefuse(t, b.deleteCmd("s"), "VMs are starting from the snapshot s: web, copy")
+			b.mustRefuse(t, b.deleteCmd("s"), "VMs are starting from the snapshot s: web, clone")
 			lose(b, p)
 			if b.VM("web").Restore != nil {
 				t.Error("a VM with disks of its own waits for what is not there")
 			}
-			if b.VM("copy").Restore == nil {
+			if b.VM("clone").Restore == nil {
 				t.Error("a clone would boot from nothing")
 			}
 			var told []string
@@ -601,7 +601,7 @@ func TestOnlyAReadableSnapshotIsRestoredOrCloned(t *testing.T) {
 	refuseBoth := func(code logv1.ErrorCode, reason *text.Template, args ...any) {
 		t.Helper()
 		s.refuse(&logv1.RestoreSnapshotOp{Name: "snap"}, code, reason, args...)
-		s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}, code, reason, args...)
+		s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone", Memory: true}, code, reason, args...)
 	}
 	refuseBoth(codeNotFound, text.SnapshotNotFound, "snap")
 	s.runVM("web", imageSpec())
@@ -623,8 +623,8 @@ func TestCloneGetsItsOwnAddresses(t *testing.T) {
 	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"})
 	s.runVM("web", imageSpec(defaultInterface(8080), fixedInterface("10.1.2.9", "02:00:00:00:00:09")))
 	p := s.takeSnapshot("snap", "web")
-	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}, codePrecondition, text.CloneSharesAddresses, "snap", "lan")
-	vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy"}).GetVm()
+	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone", Memory: true}, codePrecondition, text.CloneSharesAddresses, "snap", "lan")
+	vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone"}).GetVm()
 	wantList(t, vm.Spec.Networks, defaultInterface(), networkInterface("lan"))
 	wantProto(t, vm.Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, NodeId: s.ant, Clone: true})
 }
@@ -634,7 +634,7 @@ func TestCloneWithMemoryHasTheNetworksOfItsOriginal(t *testing.T) {
 		s := newSite(t)
 		s.runVM("web", imageSpec(want...))
 		s.takeSnapshot("snap", "web")
-		vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}).GetVm()
+		vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone", Memory: true}).GetVm()
 		wantList(t, vm.Spec.Networks, want...)
 		wantEqual(t, vm.Restore.Memory, true)
 	}
@@ -683,7 +683,7 @@ func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
 	s.accept(&logv1.SnapshotAddedOp{Name: "ready", Uid: uid, Image: &logv1.SnapshotImage{}})
 	uid = s.accept(uploadOp("upload", "bee", imageSpec())).GetSnapshot().Uid
 	s.lastTx().deleteRecord(nodeKey(s.bee))
-	s.refuse(&logv1.CloneSnapshotOp{Name: "ready", Vm: "copy"}, codePrecondition, text.SnapshotGone, "ready", "bee")
+	s.refuse(&logv1.CloneSnapshotOp{Name: "ready", Vm: "clone"}, codePrecondition, text.SnapshotGone, "ready", "bee")
 	s.refuse(&logv1.SnapshotAddedOp{Name: "upload", Uid: uid, Image: &logv1.SnapshotImage{}}, codePrecondition, text.UploadHostRemoved, "bee")
 	s.accept(&logv1.DeleteSnapshotOp{Name: "upload"})
 	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "upload", uid)

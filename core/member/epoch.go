@@ -53,7 +53,7 @@ type PreviousBoot struct {
 //
 // A shutdown counts only if neither boot has an identity. Another machine that has run beside the previous boot always needs
 // a confirmation, because its disks lack the later writes.
-// The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
+// The only voter has the whole cluster on its disk. A clone of that disk is a separate cluster that
 // this one can't control, and a plain reboot must succeed.
 func (p PreviousBoot) Refusal(boot string, machine []string) string {
 	h := p.Node.Host
@@ -71,7 +71,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 	switch {
 	case another && HasEvent(p.Node, EventCloned, boot):
 		return text.CopyIsOutdated.With(p.Node.Name)
-	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, EventCloned, boot): // the disks of a copy may be outdated
+	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, EventCloned, boot): // the disks of a clone may be outdated
 		return ""
 	case none != "" && !p.OnlyVoter:
 		return text.OldMachineNoLease.With(why, none, confirm)

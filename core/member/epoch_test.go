@@ -57,15 +57,15 @@ func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
 	}
 }
 
-// Seed 1327474: the copy of a host got the leases after a fence, and started a VM with old data.
-func TestCopyBesideItsOriginalNeedsConfirmation(t *testing.T) {
+// Seed 1327474: the clone of a host got the leases after a fence, and started a VM with old data.
+func TestCloneBesideItsOriginalNeedsConfirmation(t *testing.T) {
 	h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_FENCED_LONG, Facts: &logv1.HostFacts{MachineIds: []string{"dmi:original"}},
-		RefusedBoots: []string{EventCloned + " copy"}}
+		RefusedBoots: []string{EventCloned + " clone"}}
 	p, other := PreviousBoot{Node: &logv1.Node{Host: h}}, []string{"dmi:other"}
-	if p.Refusal("copy", other) == "" || p.Refusal("moved disk", other) != "" {
+	if p.Refusal("clone", other) == "" || p.Refusal("moved disk", other) != "" {
 		t.Error("only the boot that has run beside the original must be refused")
 	}
-	if h.EpochState = logv1.EpochState_EPOCH_STATE_OFF; p.Refusal("copy", other) != "" {
+	if h.EpochState = logv1.EpochState_EPOCH_STATE_OFF; p.Refusal("clone", other) != "" {
 		t.Error("the confirmation has no effect")
 	}
 }
@@ -89,8 +89,8 @@ func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 
 // Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
 func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
-	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{EventRefused + " present", EventCloned + " copy", EventRefused + " late"}}}
-	if ForgetRefusal(n.Host); HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "copy") {
+	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{EventRefused + " present", EventCloned + " clone", EventRefused + " late"}}}
+	if ForgetRefusal(n.Host); HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "clone") {
 		t.Errorf("the marks are %q", n.Host.RefusedBoots)
 	}
 }

@@ -61,7 +61,7 @@ func shallVote(n *logv1.Node) bool { return mayVote(n) && !standsBy(n) }
 func isSpare(n *logv1.Node) bool { return standsBy(n) && n.Absence == nil }
 
 // AwaitsStart reports whether a member was made a server, and its daemon has not started as one.
-// Such a node gets no Raft messages: a second copy of its disk could still become that server.
+// Such a node gets no Raft messages: a clone of its disk could still become that server.
 func AwaitsStart(n *logv1.Node) bool {
 	return n.GetServer() == joining && n.Start == 0 && n.ServerSince > n.Id
 }

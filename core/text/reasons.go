@@ -19,7 +19,7 @@ var (
 	ConfirmOffGivesLeases = define("ConfirmOffGivesLeases",
 		"if the earlier machine was switched off or rebooted, 'blixard node confirm-off %[1]s' gives the host leases at once", "")
 	CopyIsOutdated = define("CopyIsOutdated",
-		"this machine has run beside the earlier one, so it is a copy whose disks may be outdated; "+
+		"this machine has run beside the earlier one, so it is a clone whose disks may be outdated; "+
 			"switch it off, or accept its data with 'blixard node confirm-off %[1]s' when the earlier machine is off", "")
 	ConfirmedOff = define("ConfirmedOff", "%[1]s; an operator has confirmed that its machine is off, which takes effect in a few seconds", "")
 	CopyByBackup = define("CopyByBackup",

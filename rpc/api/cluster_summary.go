@@ -74,12 +74,12 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 
 // DescribeWait returns why a server at a new address takes no part in the cluster, and the next step.
 func DescribeWait(w core.Wait) string {
-	const confirm = "If they have no quorum without it, and its data directory is not a copy, restart it with 'blixard serve --moved'."
+	const confirm = "If they have no quorum without it, and its data directory is not a clone, restart it with 'blixard serve --moved'."
 	return "This server has a new address, and does not vote until the other servers have recorded it. " + map[core.Wait]string{
 		core.WaitsForAnswer: "No other server responds. If they have moved too, add --servers ADDRESS,... with their new addresses. " + confirm,
 		core.WaitsForQuorum: "The others have no leader: start the missing servers. " + confirm,
 		core.WaitsForCommit: "The leader does that within seconds, if it reaches the new address.",
-		core.WaitsForOriginal: "The server was just active at its old address. If this lasts, this data directory is a copy: stop this daemon, " +
+		core.WaitsForOriginal: "The server was just active at its old address. If this lasts, this data directory is a clone: stop this daemon, " +
 			"or it replaces the original at its next outage.",
 	}[w]
 }

@@ -41,7 +41,7 @@ type Peers struct {
 // route identifies an outgoing connection.
 type route struct {
 	id uint64
-	// tentative is the address of a Hello or Directory. These go to guessed addresses and to copies
+	// tentative is the address of a Hello or Directory. These go to guessed addresses and to clones
 	// of a node, so they must not replace the node's connection.
 	tentative string
 }

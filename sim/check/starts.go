@@ -12,12 +12,12 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// startsChecker checks that only one copy of a server's disk counts. The checker has its own history
+// startsChecker checks that only one clone of a server's disk counts. The checker has its own history
 // of each disk (Disk.starts), from which no number is dropped.
 type startsChecker struct {
 	before   map[uint64][]uint64        // by start number: the earlier starts of its disk
 	recorded map[uint64][]recordedStart // by node, oldest first
-	// storedByOther has the entries that another copy of their server has stored, with its name.
+	// storedByOther has the entries that another clone of their server has stored, with its name.
 	storedByOther map[recordedStart]string
 	// mustWait has the machines whose daemons wait for their address to be recorded.
 	mustWait map[*world.Machine]bool
@@ -26,9 +26,9 @@ type startsChecker struct {
 type recordedStart struct{ index, number uint64 }
 
 const (
-	oneDisk      = "one copy of a server counts"
+	oneDisk      = "one clone of a server counts"
 	waitsForMove = "a moved server waits for the others"
-	keepsServer  = "only an outdated copy is refused"
+	keepsServer  = "only an outdated clone is refused"
 )
 
 func (ck *startsChecker) subscribe(w *env) {
@@ -85,13 +85,13 @@ func (ck *startsChecker) onStep(w *env, d *world.Daemon, out *core.Output) {
 		return
 	}
 	for _, op := range out.Write.Ops {
-		if op.Table == core.Log && !op.Range && w.ServersMoved && (m.IsServerCopy || m.Busy) { // only during CopyServer, for speed
+		if op.Table == core.Log && !op.Range && w.ServersMoved && (m.IsServerClone || m.Busy) { // only during CopyServer, for speed
 			ck.checkStored(w, m, op.Value)
 		}
 	}
 }
 
-// checkStored fails if a disk stores the entry by which another copy replaces it.
+// checkStored fails if a disk stores the entry by which another clone replaces it.
 func (ck *startsChecker) checkStored(w *env, m *world.Machine, entry []byte) {
 	e, cmd := &raftpb.Entry{}, &logv1.Command{}
 	if proto.Unmarshal(entry, e) != nil || e.GetType() != raftpb.EntryNormal || logv1.Decode(e.Data, cmd) != nil {
@@ -106,7 +106,7 @@ func (ck *startsChecker) checkStored(w *env, m *world.Machine, entry []byte) {
 func (ck *startsChecker) checkRecorded(w *env, id uint64) {
 	for _, r := range ck.recorded[id] {
 		if name := ck.storedByOther[r]; name != "" {
-			w.FailRun(oneDisk, "%s has stored entry %d, which replaces it by another copy", name, r.index)
+			w.FailRun(oneDisk, "%s has stored entry %d, which replaces it by another clone", name, r.index)
 		}
 	}
 }
@@ -117,8 +117,8 @@ func (ck *startsChecker) onRefusal(w *env, m *world.Machine, d *logv1.Directory)
 		w.FailRun(notForged, "a traitor has stopped %s", m.Name)
 	case !m.IsOutdated():
 		w.FailRun(keepsServer, "%s is refused, and has made the recorded start", m.Name)
-	case m.IsServerCopy:
-		w.CountEvent("CopyRefused")
+	case m.IsServerClone:
+		w.CountEvent("CloneRefused")
 	default:
 		w.CountEvent("OriginalRefused")
 	}

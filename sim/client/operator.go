@@ -217,14 +217,14 @@ func (p *Pool) confirmRefusedBoots() {
 }
 
 // needsConfirmation reports whether an operator confirms that a node is off. A frugal one does so only if the node
-// has a VM that no lease ends, or is a known copy (docs/cluster.md). If the cluster waits for any other confirmation,
+// has a VM that no lease ends, or is a known clone (docs/cluster.md). If the cluster waits for any other confirmation,
 // it does not converge.
 func (p *Pool) needsConfirmation(node uint64) bool {
 	n := &p.w.Newest
 	h := n.Nodes[node].GetHost()
 	isContained := h.GetFacts().GetHoldsForks()
-	isCopy := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], member.EventCloned, h.RefusedBoot)
-	return !p.Workload.Frugal || isCopy || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
+	isClone := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], member.EventCloned, h.RefusedBoot)
+	return !p.Workload.Frugal || isClone || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
 		at := record.PlacementOn(vm, node)
 		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetImage() == nil)
 	})

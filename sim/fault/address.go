@@ -8,7 +8,7 @@ import (
 )
 
 // movedServerNames are the counters for the outcomes of these faults. A soak must see each.
-var movedServerNames = []string{"MoveConfirmed", "CopyRefused", "OriginalRefused", "CopyTookOver"}
+var movedServerNames = []string{"MoveConfirmed", "CloneRefused", "OriginalRefused", "CloneTookOver"}
 
 // MoveServers restarts Count servers at new addresses. Node counts through the servers.
 type MoveServers struct {
@@ -31,8 +31,8 @@ func (f MoveServers) inject(w *target) (moved bool) {
 	return moved
 }
 
-// CopyServer copies the disk of a server, and starts the copy at a new address after Age. Node
-// counts through the servers. The copy has the network links of the machine Near, and runs no VMs.
+// CopyServer duplicates the disk of a server, and starts the clone at a new address after Age. Node
+// counts through the servers. The clone has the network links of the machine Near, and runs no VMs.
 // Original is what happens to the original then: runs, restarts, stops, isolated or mute.
 //
 // After For, the original's machine continues with the disk that the cluster has chosen.
@@ -55,7 +55,7 @@ func (f CopyServer) inject(w *target) bool {
 		return false
 	}
 	m := servers[int(f.Node)%len(servers)]
-	if !w.mayLose(m) || m.Daemon != nil && !m.Daemon.HasWritten { // Disk.starts would have a number that the copy lacks
+	if !w.mayLose(m) || m.Daemon != nil && !m.Daemon.HasWritten { // Disk.starts would have a number that the clone lacks
 		return false
 	}
 	w.clients.Operator(m).StartTask(func() {})
@@ -63,7 +63,7 @@ func (f CopyServer) inject(w *target) bool {
 	c := m.CopyServer(f.Near)
 	w.RunLater(int64(f.Age), func() {
 		if w.Phase == world.Healed {
-			w.dropCopy(m, c)
+			w.dropClone(m, c)
 			return
 		}
 		switch f.Original {
@@ -85,27 +85,27 @@ func (f CopyServer) inject(w *target) bool {
 		w.undoAfter(f, f.For, func() {
 			m.StopDaemon(true) // a new start number forces a decision
 			m.RestartDaemon(int64(time.Second))
-			w.RunLater(int64(3*time.Second), func() { w.settleCopy(m, c) })
+			w.RunLater(int64(3*time.Second), func() { w.settleClone(m, c) })
 		})
 	})
 	return true
 }
 
-// settleCopy waits until only one of two disks has the recorded start number, and keeps that disk.
-func (w *target) settleCopy(m, c *world.Machine) {
+// settleClone waits until only one of two disks has the recorded start number, and keeps that disk.
+func (w *target) settleClone(m, c *world.Machine) {
 	switch {
 	case c.IsOutdated():
-		w.dropCopy(m, c)
+		w.dropClone(m, c)
 	case m.IsOutdated() && c.Daemon != nil && c.Daemon.Node.Status().Wait == 0:
-		w.CountEvent("CopyTookOver")
-		w.dropCopy(m, c)
-		m.AdoptCopy(c)
+		w.CountEvent("CloneTookOver")
+		w.dropClone(m, c)
+		m.AdoptClone(c)
 	default:
-		w.RunLater(int64(time.Second), func() { w.settleCopy(m, c) })
+		w.RunLater(int64(time.Second), func() { w.settleClone(m, c) })
 	}
 }
 
-func (w *target) dropCopy(m, c *world.Machine) {
-	c.RemoveCopy()
+func (w *target) dropClone(m, c *world.Machine) {
+	c.RemoveClone()
 	w.clients.Operator(m).EndTask()
 }

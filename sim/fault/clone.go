@@ -6,8 +6,8 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// Clone copies the disk and VM files of a host to a spare machine, and boots the copy. Two machines
-// then have the same node id, with different boot ids. If Steal is 1, the copy receives the messages
+// Clone duplicates the disk and VM files of a host to a spare machine, and boots the clone. Two machines
+// then have the same node id, with different boot ids. If Steal is 1, the clone receives the messages
 // for the original's address. At the end, the machine whose boot id the cluster has not recorded is
 // wiped.
 //

@@ -115,16 +115,16 @@ func isolateLongLease(s *sim.Story) {
 // A host is copied to another machine, with its identity and the files of its VMs.
 func clonedHost(s *sim.Story) { cloneHost(s, 0) }
 
-// Like clonedHost, but the copy receives the original's messages.
+// Like clonedHost, but the clone receives the original's messages.
 func clonedInPlace(s *sim.Story) { cloneHost(s, 1) }
 
 func cloneHost(s *sim.Story, steal int) {
-	host, copy := s.Machines[3], s.Machines[4]
+	host, clone := s.Machines[3], s.Machines[4]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
-	s.Inject(fault.Clone{Node: host.Number(), To: copy.Number(), Steal: steal, For: time.Minute})
+	s.Inject(fault.Clone{Node: host.Number(), To: clone.Number(), Steal: steal, For: time.Minute})
 	s.Wait(time.Minute)
 }
 

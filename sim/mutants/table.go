@@ -9,9 +9,9 @@ import (
 
 // The names of the promises that the simulator checks.
 const (
-	oneDisk      = "one copy of a server counts"
+	oneDisk      = "one clone of a server counts"
 	waitsForMove = "a moved server waits for the others"
-	keepsServer  = "only an outdated copy is refused"
+	keepsServer  = "only an outdated clone is refused"
 
 	panics       = "nothing panics"
 	stops        = "a node stops only when its disk does"

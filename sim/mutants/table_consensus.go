@@ -222,7 +222,7 @@ var consensusBugs = []Mutant{
 		Caught: []string{waitsForMove}, Harder: sim.Relocating,
 	},
 	{
-		Name: "OldStartIsAccepted", What: "the leader records the start of an outdated copy",
+		Name: "OldStartIsAccepted", What: "the leader records the start of an outdated clone",
 		Caught: []string{oneDisk}, Harder: sim.Relocating,
 	},
 	{
@@ -230,11 +230,11 @@ var consensusBugs = []Mutant{
 		Caught: []string{oneDisk}, Harder: sim.Relocating,
 	},
 	{
-		Name: "AnyDiskAnswers", What: "a server accepts messages for another copy of its disk",
+		Name: "AnyDiskAnswers", What: "a server accepts messages for another clone of its disk",
 		Caught: []string{oneDisk}, Harder: sim.Relocating,
 	},
 	{
-		Name: "AdmittedWithoutSnapshot", What: "a copy continues the log from what the original has acknowledged",
+		Name: "AdmittedWithoutSnapshot", What: "a clone continues the log from what the original has acknowledged",
 		Caught: []string{panics, waitsForMove}, Harder: sim.Relocating,
 	},
 	{

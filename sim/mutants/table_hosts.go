@@ -197,7 +197,7 @@ var hostBugs = []Mutant{
 		Caught: []string{placed, twoInstances}, Harder: sim.GuestExits,
 	},
 	{
-		Name: "CloneGranted", What: "a copy of a host is granted the epoch of the original",
+		Name: "CloneGranted", What: "a clone of a host is granted the epoch of the original",
 		Caught: []string{twoInstances, placed}, Story: clonedInPlace, Config: spareHost,
 	},
 	{
@@ -213,7 +213,7 @@ var hostBugs = []Mutant{
 		Caught: []string{volumes}, Story: lostPermanently, Config: soonLost,
 	},
 	{
-		Name: "CloneRecognised", What: "a copy of a host on another machine is taken for the original",
+		Name: "CloneRecognised", What: "a clone of a host on another machine is taken for the original",
 		Caught: []string{twoInstances, placed}, Story: clonedWhileCutOff, Config: sim.Config{Servers: 3, Hosts: 1, Spares: 4},
 	},
 	{

@@ -128,7 +128,7 @@ func (f *Timeline) setState(now int64, node int, row, state, label string) {
 
 // recordStates records the state of a machine after an event, or of all machines if m is nil.
 func (f *Timeline) recordStates(w *world.World, m *world.Machine) {
-	if m != nil && !m.IsServerCopy {
+	if m != nil && !m.IsServerClone {
 		f.recordMachine(w.Now, m)
 		return
 	}

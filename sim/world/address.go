@@ -16,7 +16,7 @@ func (m *Machine) MoveTo(address string) {
 }
 
 // superviseMove is the operator of a daemon whose new address is not recorded. The operator adds
-// --servers, and --moved if there is no leader. The operator never confirms a copy.
+// --servers, and --moved if there is no leader. The operator never confirms a clone.
 func (d *Daemon) superviseMove() {
 	m, w := d.Machine, d.Machine.w
 	w.RunLater(int64(8*time.Second), func() {
@@ -29,7 +29,7 @@ func (d *Daemon) superviseMove() {
 		for _, s := range w.ServerMachines() {
 			addresses = append(addresses, s.Address())
 		}
-		confirm := waits && !m.ConfirmedMove && !m.IsServerCopy && !hasLeader
+		confirm := waits && !m.ConfirmedMove && !m.IsServerClone && !hasLeader
 		if d.Paused || m.AsleepUntil > w.Now || !w.ServersMoved || !confirm && slices.Equal(addresses, m.serverAddresses) {
 			d.superviseMove()
 			return
@@ -43,26 +43,26 @@ func (d *Daemon) superviseMove() {
 	})
 }
 
-// CopyServer returns a machine with a copy of this server's disk, at a new address. The copy is off,
+// CopyServer returns a machine with a clone of this server's disk, at a new address. The clone is off,
 // runs no VMs, and has the network links of the machine near.
 func (m *Machine) CopyServer(near Number) *Machine {
 	w := m.w
 	c := w.newMachine(int(near), true, false)
-	c.Name, c.IsServerCopy, c.Rand, c.entropy = w.UniqueName(m.Name+"-copy"), true, m.Rand, m.entropy
+	c.Name, c.IsServerClone, c.Rand, c.entropy = w.UniqueName(m.Name+"-clone"), true, m.Rand, m.entropy
 	c.IsMember, c.ID, c.Generation, c.Level, c.Sender = true, m.ID, m.Generation, m.Level, m.Sender
 	c.listenAddress, c.movedTo, w.byAddress[c.Name], w.ServersMoved = c.Name, c.Name, c, true
 	c.setDisk(m.Disk.Clone())
 	return c
 }
 
-// RemoveCopy switches a result of CopyServer off, and releases its address.
-func (m *Machine) RemoveCopy() {
+// RemoveClone switches a result of CopyServer off, and releases its address.
+func (m *Machine) RemoveClone() {
 	m.PowerOff()
 	delete(m.w.byAddress, m.listenAddress)
 }
 
-// AdoptCopy makes a server continue with the disk and the address of its removed copy.
-func (m *Machine) AdoptCopy(c *Machine) {
+// AdoptClone makes a server continue with the disk and the address of its removed clone.
+func (m *Machine) AdoptClone(c *Machine) {
 	m.MoveTo(c.listenAddress)
 	m.setDisk(c.Disk)
 }

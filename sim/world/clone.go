@@ -50,7 +50,7 @@ func (m *Machine) EndClone(c *Machine) {
 	w.machinesByID[c.ID] = slices.DeleteFunc(w.machinesByID[c.ID], func(m *Machine) bool { return m == loser })
 	loser.PowerOff()
 	loser.WipeDisk()
-	if loser == m { // the copy is the node now, and has its address
+	if loser == m { // the clone is the node now, and has its address
 		m.listenAddress, c.listenAddress = c.listenAddress, m.listenAddress
 	}
 	w.byAddress[m.listenAddress], w.byAddress[c.listenAddress] = m, c

@@ -78,7 +78,7 @@ type (
 		Node  uint64
 		Level uint32
 	}
-	// ServerRefused has a server that stops, because the others have recorded the start of another copy.
+	// ServerRefused has a server that stops, because the others have recorded the start of another clone.
 	ServerRefused struct {
 		Machine   *Machine
 		Directory *logv1.Directory

@@ -42,7 +42,7 @@
 //
 // Resource limits are stored in cgroups: see package cgroup.
 //
-// RUN does not depend on STATE. A daemon on a copy of the data directory finds the same locks, and
+// RUN does not depend on STATE. A daemon on a clone of the data directory finds the same locks, and
 // fails with [ErrTaken]. A node with a new identity has another RUN, and must call [EndEarlierHosts] first.
 //
 // # Liveness

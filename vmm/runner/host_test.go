@@ -555,7 +555,7 @@ func TestGuardRejectsSecondDaemon(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	for name, change := range map[string]func(*Config){
-		"a copy of the data": func(c *Config) { c.StateDir = t.TempDir() },
+		"a clone of the data": func(c *Config) { c.StateDir = t.TempDir() },
 		"another run root": func(c *Config) {
 			c.RunRoot = t.TempDir()
 		},

@@ -68,7 +68,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	}
 	waits := node.Status().Wait != 0
 	if d.cfg.Moved && !waits {
-		d.log.Warn("--moved is not needed: remove it, or a copy of this machine would confirm itself")
+		d.log.Warn("--moved is not needed: remove it, or a clone of this machine would confirm itself")
 	}
 	live := &liveNode{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &live.clients, Hypervisor: noHost{}}

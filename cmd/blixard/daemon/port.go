@@ -299,8 +299,8 @@ func (d *daemon) explainOutdated(err error) error {
 		return err
 	}
 	name := d.Status().Identity.Name
-	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s is an outdated copy of the server %s", d.cfg.DataDir, name),
+	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s is an outdated clone of the server %s", d.cfg.DataDir, name),
 		Why: core.ErrOutdated.Error(),
-		Next: fmt.Sprintf("use the other copy; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
+		Next: fmt.Sprintf("use the newer data directory; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
 			name, filepath.Join(d.cfg.DataDir, DatabaseFile))}
 }

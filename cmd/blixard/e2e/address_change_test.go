@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestServersMoveAndCopyIsRefused(t *testing.T) {
+func TestServersMoveAndCloneIsRefused(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	host := c.Add("--role", "host").Start()
@@ -36,7 +36,7 @@ func TestServersMoveAndCopyIsRefused(t *testing.T) {
 
 	n3 := c.Node(3)
 	old := *n3
-	old.DataDir, old.LogFile = n3.DataDir+"-copy", n3.LogFile+"-copy"
+	old.DataDir, old.LogFile = n3.DataDir+"-clone", n3.LogFile+"-clone"
 	readdress(n3, "127.0.0.2")
 	if out, err := exec.Command("cp", "-a", "--sparse=always", n3.DataDir, old.DataDir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -45,8 +45,8 @@ func TestServersMoveAndCopyIsRefused(t *testing.T) {
 
 	n3.Kill()
 	defer old.Start().Kill()
-	c.Eventually(time.Minute, "the copy is refused", func() error {
-		if log := old.LogTail(2000); old.Alive() || !strings.Contains(log, "outdated copy of the server n3") || !strings.Contains(log, "remove --lost n3") {
+	c.Eventually(time.Minute, "the clone is refused", func() error {
+		if log := old.LogTail(2000); old.Alive() || !strings.Contains(log, "outdated clone of the server n3") || !strings.Contains(log, "remove --lost n3") {
 			return errors.New(log)
 		}
 		return nil

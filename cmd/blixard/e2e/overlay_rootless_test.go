@@ -105,11 +105,11 @@ func TestOverlayReachesResumedGuests(t *testing.T) {
 	o.run(o.Node(1), "db")
 	o.guestReaches("db", "tcp4", "db:7")
 	o.Must("snapshot", "create", "db", "saved")
-	o.Must("vm", "clone", "--memory", "saved", "copy")
+	o.Must("vm", "clone", "--memory", "saved", "clone")
 	for _, again := range [][]string{{"snapshot", "restore", "-y", "saved"}, {"vm", "restart", "db"}} {
 		o.Must(again...)
-		got := []string{o.guestReaches("db", "tcp4", "copy:7"), o.guestReaches("copy", "tcp6", "db:7")}
-		if want := []string{o.addressesOf("copy")[0], o.addressesOf("db")[1]}; !slices.Equal(got, want) {
+		got := []string{o.guestReaches("db", "tcp4", "clone:7"), o.guestReaches("clone", "tcp6", "db:7")}
+		if want := []string{o.addressesOf("clone")[0], o.addressesOf("db")[1]}; !slices.Equal(got, want) {
 			t.Errorf("after %v: the guests have reached %v, want %v", again, got, want)
 		}
 	}

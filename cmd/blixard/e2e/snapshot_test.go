@@ -69,14 +69,14 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	at := c.lastTick("web")
 	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
 
-	// A clone boots on the snapshot's host, with its own name and a copy of the disk.
-	if out := c.Must("vm", "clone", "first", "copy"); !strings.Contains(out, "Running") {
+	// A clone boots on the snapshot's host, with its own name and its own disk.
+	if out := c.Must("vm", "clone", "first", "clone"); !strings.Contains(out, "Running") {
 		t.Errorf("clone says:\n%s", out)
 	}
-	c.Await("copy", 90*time.Second, "boots", func(*logv1.VM, string) bool {
-		return strings.Contains(c.Run("vm", "logs", "copy").out, "up name=copy")
+	c.Await("clone", 90*time.Second, "boots", func(*logv1.VM, string) bool {
+		return strings.Contains(c.Run("vm", "logs", "clone").out, "up name=clone")
 	})
-	clone, _ := c.VM("copy")
+	clone, _ := c.VM("clone")
 	if labels := clone.GetTags().GetLabels(); labels["app"] != "shop" {
 		t.Errorf("the clone has the labels %v", labels)
 	}
@@ -87,7 +87,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	boot := clone.GetSpec().GetMemoryMib()
 	resize := func(mib uint64, want string) {
 		c.Eventually(bootTimeout, "resize prints "+want, func() error { // a guest may stall on a busy machine
-			if out := c.Must("vm", "resize", "copy", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
+			if out := c.Must("vm", "resize", "clone", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
 				return errors.New(out)
 			}
 			return nil
@@ -95,7 +95,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	}
 	resize(boot-32, fmt.Sprintf("Memory: %d of the %d MiB that it was started with", boot-32, boot))
 	resize(boot+32, fmt.Sprintf("Memory: %d MiB, as at its start; the next start gives the guest %d MiB", boot, boot+32))
-	if now, _ := c.VM("copy"); now.GetStatus().GetAttempt() != 1 {
+	if now, _ := c.VM("clone"); now.GetStatus().GetAttempt() != 1 {
 		t.Errorf("%v", now)
 	}
 	// A clone with memory continues from the snapshot.
@@ -108,7 +108,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	if out := c.Must("snapshot", "list", "web"); !strings.Contains(out, "first") || !strings.Contains(out, host.Name) {
 		t.Errorf("list:\n%s", out)
 	}
-	c.Must("-y", "vm", "delete", "web", "copy", "twin")
+	c.Must("-y", "vm", "delete", "web", "clone", "twin")
 	c.Fails(failure.ExitConflict, []string{"web", "is deleted", "vm clone first"}, "--yes", "snapshot", "restore", "first")
 	c.Fails(failure.ExitConflict, []string{"still has snapshots", "blixard snapshot delete"}, "--yes", "cluster", "remove", host.Name)
 	c.Must("-y", "snapshot", "delete", "first")

@@ -30,7 +30,7 @@ const (
 )
 
 // InheritedVariables are the variables that a command passes on to the node that it starts. The list has no
-// credentials. BLIXARD_MOVED is not in it either, because a copy of the machine would confirm itself.
+// credentials. BLIXARD_MOVED is not in it either, because a clone of the machine would confirm itself.
 var InheritedVariables = []string{
 	"BLIXARD_ADVERTISE", "BLIXARD_ALLOW", "BLIXARD_ALLOW_INPUTS", "BLIXARD_ALLOW_PATHS", "BLIXARD_CACHE_DIR", "BLIXARD_CGROUP",
 	"BLIXARD_CONFIG", "BLIXARD_DEVICES", "BLIXARD_DISK", "BLIXARD_GUEST_NICE", "BLIXARD_JAILER", "BLIXARD_KVM", "BLIXARD_LABELS",

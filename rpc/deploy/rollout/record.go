@@ -68,7 +68,7 @@ func (r Record) annotate(fleet string, own map[string]string) map[string]string 
 	return all
 }
 
-// IsMember reports whether a deploy of a fleet has created a VM. A restored copy has the annotations, but another name.
+// IsMember reports whether a deploy of a fleet has created a VM. A VM restored from its backup has the annotations, but another name.
 func IsMember(vm *blixardv1.VM, fleet string) bool {
 	r := RecordOf(vm.Annotations)
 	numbered := fmt.Sprint(r.Service, "-", r.Replica)

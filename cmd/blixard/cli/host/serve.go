@@ -30,7 +30,7 @@ type ServeCmd struct {
 	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
 	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"${listen_help}"`
 	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"${advertise_help}"`
-	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a copy, if the others have no quorum."`
+	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a clone, if the others have no quorum."`
 	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
 	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
 	Vcpus      uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`

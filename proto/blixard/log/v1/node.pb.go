@@ -1192,7 +1192,7 @@ type Node struct {
 	ServerSince uint64 `protobuf:"varint,401,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
 	// The server gets a vote only if one is open (Meta.open_votes), and does not become the second of two voters.
 	Standby bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
-	// The random number of the server's last recorded start. A disk without it is an outdated copy.
+	// The random number of the server's last recorded start. A disk without it is an outdated clone.
 	Start uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
 	// Log index at which its Peer last changed.
 	PeerRevision uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`

@@ -4866,7 +4866,7 @@ type RestoreFrom struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Log index of the order. Reports refer to the restore by this index.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
-	// Restore the memory too. Otherwise the VM boots from copies of the disks.
+	// Restore the memory too. Otherwise the VM boots from the snapshot's disks.
 	Memory bool `protobuf:"varint,4,opt,name=memory,proto3" json:"memory,omitempty"`
 	// The host that has it: the VM starts there and nowhere else.
 	NodeId uint64 `protobuf:"varint,5,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

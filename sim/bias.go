@@ -296,7 +296,7 @@ func Intruders(c *Config) {
 func Relocating(c *Config) {
 	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
 	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second
-	c.Mix.Weights = map[string]int{"CopyServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
+	c.Mix.Weights = map[string]int{"CloneServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
 }
 
 // Voting promotes, demotes and replaces servers, among crashes and partitions.

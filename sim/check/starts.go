@@ -85,7 +85,7 @@ func (ck *startsChecker) onStep(w *env, d *world.Daemon, out *core.Output) {
 		return
 	}
 	for _, op := range out.Write.Ops {
-		if op.Table == core.Log && !op.Range && w.ServersMoved && (m.IsServerClone || m.Busy) { // only during CopyServer, for speed
+		if op.Table == core.Log && !op.Range && w.ServersMoved && (m.IsServerClone || m.Busy) { // only during CloneServer, for speed
 			ck.checkStored(w, m, op.Value)
 		}
 	}

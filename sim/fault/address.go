@@ -31,25 +31,25 @@ func (f MoveServers) inject(w *target) (moved bool) {
 	return moved
 }
 
-// CopyServer duplicates the disk of a server, and starts the clone at a new address after Age. Node
+// CloneServer duplicates the disk of a server, and starts the clone at a new address after Age. Node
 // counts through the servers. The clone has the network links of the machine Near, and runs no VMs.
 // Original is what happens to the original then: runs, restarts, stops, isolated or mute.
 //
 // After For, the original's machine continues with the disk that the cluster has chosen.
-type CopyServer struct {
+type CloneServer struct {
 	Node, Near world.Number
 	Original   string
 	Age, For   time.Duration
 }
 
-func (CopyServer) draw(d drawer) Fault {
-	return CopyServer{
+func (CloneServer) draw(d drawer) Fault {
+	return CloneServer{
 		d.drawNode(), d.drawNode(), chance.Pick(d.Rand, "runs", "restarts", "stops", "isolated", "mute", "mute"),
 		d.drawDuration() / 4, d.drawDuration(),
 	}
 }
 
-func (f CopyServer) inject(w *target) bool {
+func (f CloneServer) inject(w *target) bool {
 	servers := w.ServerMachines()
 	if len(servers) == 0 || w.MachineAt(f.Near) == nil {
 		return false
@@ -60,7 +60,7 @@ func (f CopyServer) inject(w *target) bool {
 	}
 	w.clients.Operator(m).StartTask(func() {})
 	w.clients.Operator(m).RemovesServer = true // the others must remain a quorum
-	c := m.CopyServer(f.Near)
+	c := m.CloneServer(f.Near)
 	w.RunLater(int64(f.Age), func() {
 		if w.Phase == world.Healed {
 			w.dropClone(m, c)

@@ -29,7 +29,7 @@ type drawable interface {
 var kinds = []drawable{
 	Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{},
 	ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{}, DiskSlow{}, DiskStall{}, DiskError{},
-	DiskFull{}, WallJump{}, MoveServers{}, CopyServer{}, Clone{}, Echo{}, Reproposal{}, Settle{}, Relabel{}, Suspend{}, Reboot{},
+	DiskFull{}, WallJump{}, MoveServers{}, CloneServer{}, Clone{}, Echo{}, Reproposal{}, Settle{}, Relabel{}, Suspend{}, Reboot{},
 	HostFull{}, Upgrade{}, Rolling{}, Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{},
 	NixCollect{}, Traitor{}, Readdress{}, BrokenShutdown{}, BlockTunnel{}, GuestBootChange{}, RouterCrash{},
 	Promoted{}, Demoted{}, Substitute{}, Haste{}, DatabaseLost{}, HostHung{},

@@ -43,9 +43,9 @@ func (d *Daemon) superviseMove() {
 	})
 }
 
-// CopyServer returns a machine with a clone of this server's disk, at a new address. The clone is off,
+// CloneServer returns a machine with a clone of this server's disk, at a new address. The clone is off,
 // runs no VMs, and has the network links of the machine near.
-func (m *Machine) CopyServer(near Number) *Machine {
+func (m *Machine) CloneServer(near Number) *Machine {
 	w := m.w
 	c := w.newMachine(int(near), true, false)
 	c.Name, c.IsServerClone, c.Rand, c.entropy = w.UniqueName(m.Name+"-clone"), true, m.Rand, m.entropy
@@ -55,7 +55,7 @@ func (m *Machine) CopyServer(near Number) *Machine {
 	return c
 }
 
-// RemoveClone switches a result of CopyServer off, and releases its address.
+// RemoveClone switches a result of CloneServer off, and releases its address.
 func (m *Machine) RemoveClone() {
 	m.PowerOff()
 	delete(m.w.byAddress, m.listenAddress)

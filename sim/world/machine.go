@@ -69,7 +69,7 @@ type Machine struct {
 
 	Sender core.Sender // what its connections prove
 
-	IsServerClone bool // of CopyServer, and not in World.Machines
+	IsServerClone bool // of CloneServer, and not in World.Machines
 }
 
 // location has the address of a machine, and the flags that its daemon gets after a change of it.

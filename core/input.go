@@ -61,7 +61,7 @@ type Request struct {
 	// VM restricts a read without After to the named VM. The result is in Reply.One instead of
 	// Reply.View.
 	VM string `json:",omitempty"`
-	// After, when not 0, reads the local copy once its revision exceeds After, or when Timeout has
+	// After, when not 0, reads the local state once its revision exceeds After, or when Timeout has
 	// passed.
 	After uint64
 }

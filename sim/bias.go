@@ -23,7 +23,7 @@ type bias struct {
 var biases = []bias{
 	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, VeryLossyNetwork},
 	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded},
-	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
+	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateDuplicates}, {2, LargeSpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
 	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {14, Migrations},
 	{10, snapshotFailures}, {7, Backups}, {4, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting}, {2, orderCrashes}, {2, clones},
@@ -140,7 +140,7 @@ func GuestExits(c *Config) {
 func Disasters(c *Config) {
 	c.Mix.Disaster, c.Mix.Quorum = 1+c.Seed%1000, 0
 	c.Mix.Think, c.Settings.LongLeaseMs = min(c.Mix.Think, 500*time.Millisecond), 60_000
-	c.Mix.CopyLate = 0.2
+	c.Mix.DuplicateLate = 0.2
 }
 
 // Resuming loses all servers in the middle of the run. Clients, intruders and faults continue in the restored cluster.
@@ -165,11 +165,11 @@ func QuorumOnly(c *Config) {
 	c.Mix.Quorum = c.Seed
 }
 
-// LateCopies delivers duplicates of requests after the deduplication window.
-func LateCopies(c *Config) {
+// LateDuplicates delivers duplicates of requests after the deduplication window.
+func LateDuplicates(c *Config) {
 	c.Settings.DedupeWindowMs = 60_000
 	c.Mix.Safety, c.Mix.Think = 4*time.Minute, min(c.Mix.Think, time.Second)
-	c.Mix.CopyLate, c.Mix.RevisionAhead = 0.3, 0.1
+	c.Mix.DuplicateLate, c.Mix.RevisionAhead = 0.3, 0.1
 }
 
 // Upgrades upgrades and downgrades binaries.

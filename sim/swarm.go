@@ -110,7 +110,7 @@ func baseProfile(seed uint64) Config {
 			Deaf: 0.1, Greedy: 0.1, SlowKill: 0.1, Zombie: 0.02,
 			APIHangs: 0.05, ReplyLost: 0.05, PortTaken: 0.02, StreamSlow: 0.05, StreamBreaks: 0.03, StreamEnds: 0.03, EndFails: 0.05,
 			BuildFails: 0.05, BuildSlow: 0.05, NixCollects: 0.1, VolumeFull: 0.1, VolumeGone: 0.1, SnapshotFails: 0.1,
-			Disconnect: 0.02, CopyLate: 0.05, RevisionAhead: 0.01,
+			Disconnect: 0.02, DuplicateLate: 0.05, RevisionAhead: 0.01,
 		},
 		Workload: client.Workload{
 			Clients: 4, Names: 8, Think: time.Second, Files: 2, Repeats: 0.1, Snapshots: 0.1, Backups: 0.2, Sessions: true, Conditional: 20,
@@ -340,7 +340,7 @@ func drawMix(r *rand.Rand) Mix {
 	m.StreamSlow, m.StreamBreaks = drawRate(chance.Stream(seed, "streams slow"), 0.2), drawRate(chance.Stream(seed, "streams break"), 0.2)
 	m.StreamEnds = drawRate(chance.Stream(seed, "streams end"), 0.2)
 	m.Repeats, m.Updates = drawRate(chance.Stream(seed, "fickle"), 0.8), drawRate(chance.Stream(seed, "renews"), 0.5)
-	m.CopyLate, m.RevisionAhead = drawRate(chance.Stream(seed, "late copies"), 0.2), drawRate(chance.Stream(seed, "revisions ahead"), 0.05)
+	m.DuplicateLate, m.RevisionAhead = drawRate(chance.Stream(seed, "late copies"), 0.2), drawRate(chance.Stream(seed, "revisions ahead"), 0.05)
 	m.NixCollects = drawRate(chance.Stream(seed, "collects"), 0.5)
 	m.Files = chance.Pick(chance.Stream(seed, "files"), 0, 1, 3)
 	m.VolumeFull = drawRate(chance.Stream(seed, "volumes"), 0.3)

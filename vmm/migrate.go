@@ -24,7 +24,7 @@ type migration struct {
 	failedID    uint64 // the migration that failed here
 	failure     string
 	sentID      uint64 // the migration for which Send was last ordered
-	copied      uint64 // the one for which the copy of the disks was ordered
+	copied      uint64 // the one for which the transfer of the disks was ordered
 	sendRetryAt int64  // when Send may be ordered again
 	retryAt     int64  // when Unsend or TakeOver may be ordered again
 	takeOverAt  int64  // when TakeOver was first ordered

@@ -132,7 +132,7 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 }
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
-// Limits.ArtifactAge. Nodes then delete their copies.
+// Limits.ArtifactAge. Nodes then delete its file.
 func (tx *tx) collectGarbage() *logv1.Response {
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < tx.meta.LoggedTime })
 	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {

@@ -172,7 +172,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	return artifactResponse(image)
 }
 
-// forgetArtifact removes the record of an artifact. Nodes then delete their copies.
+// forgetArtifact removes the record of an artifact. Nodes then delete its file.
 func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
 	tx.deleteRecord(artifactKey(a.Digest))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})

@@ -20,7 +20,7 @@ import (
 // So a request that was executed and forgotten has REVISION < index <= floor, and
 // is refused from then on. Clocks of clients take no part in that.
 //
-// Refusals are remembered, too: a late copy of a refused request is not executed,
+// Refusals are remembered, too: a late duplicate of a refused request is not executed,
 // and its client may send the request again with a new id.
 
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
@@ -107,7 +107,7 @@ func (tx *tx) expireAnswers() {
 
 // forgetAnswer drops one answer and raises the floor of its user above the revision
 // of the request. With renew, the refusal of a revision that the log hasn't reached
-// is kept: a late copy of that request would be executed once the log is there.
+// is kept: a late duplicate of that request would be executed once the log is there.
 func (tx *tx) forgetAnswer(key string, renew bool) {
 	d := getRecord[*logv1.DedupeRecord](tx.State, key)
 	user, id := splitDedupeKey(d.Key)

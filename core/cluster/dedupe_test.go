@@ -53,7 +53,7 @@ func TestForgottenRequestIsRefused(t *testing.T) {
 	d.now += 2 * dedupeWindow
 	d.requestAs("ben", idOf(d.Revision(), 2), createOp("b", 64, 1)) // expires the first answer
 	if code := d.requestAs("ann", id, createOp("a", 64, 1)); code != expired {
-		t.Errorf("a late copy got %v", code)
+		t.Errorf("a late duplicate got %v", code)
 	}
 	if code := d.requestAs("ann", idOf(d.Revision(), 3), createOp("c", 64, 1)); code != unset {
 		t.Errorf("a new request got %v", code)
@@ -63,7 +63,7 @@ func TestForgottenRequestIsRefused(t *testing.T) {
 	}
 }
 
-// A client may send a refused request again with a new id. Copies of the refused
+// A client may send a refused request again with a new id. Duplicates of the refused
 // one can arrive at any time later, also when the log has reached their revision.
 func TestRefusedRequestIsNeverExecuted(t *testing.T) {
 	d := newDriver()

@@ -1,6 +1,6 @@
 package text
 
-// VMs of flakes: their values, their keys, and the copies of their directories.
+// VMs of flakes: their values, their keys, and the transfers of their directories.
 var (
 	ClosureNotRebuilt = define("ClosureNotRebuilt",
 		"the VM %[1]s was built on another machine, and the cluster does not have its flake",
@@ -16,5 +16,5 @@ var (
 		"only a VM of a flake that stays on a lost host can take over a directory",
 		"use a flake, without on_host_loss: replace")
 	UsesHostPath     = define("UsesHostPath", "the VM uses %[1]s on its host, which is not copied", "")
-	VMMigratingDisks = define("VMMigratingDisks", "the VM is stopped, and starts on %[1]s with a copy of its disks", "")
+	VMMigratingDisks = define("VMMigratingDisks", "the VM is stopped, and starts on %[1]s with its disks", "")
 )

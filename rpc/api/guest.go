@@ -180,7 +180,7 @@ func guestUnavailable(name, reason string) error {
 // findGuest returns a VM and its host.
 func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
 	one, err := s.store.VM(ctx, name, true)
-	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own copy may lag
+	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own state may lag
 		if one, err = s.store.VM(ctx, name, false); err != nil {
 			return nil, nil, err
 		}

@@ -31,7 +31,7 @@ type Node interface {
 	// request_id, principal, payload_hash and op are filled in. The refusal of one
 	// command is in its Response.Error, not in the error.
 	Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Response, error)
-	// Read returns a frozen state: linearizable, or the local copy if stale is set. Only servers call
+	// Read returns a frozen state: linearizable, or the local state if stale is set. Only servers call
 	// it.
 	Read(ctx context.Context, stale bool) (*cluster.State, error)
 	// Recent returns a frozen local state without a wait, or nil. The state has each change of rights, and may lack
@@ -62,7 +62,7 @@ func (s Store) CheckMember() error {
 		"create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'")
 }
 
-// State returns a frozen state: linearizable, or the local copy if stale is set.
+// State returns a frozen state: linearizable, or the local state if stale is set.
 func (s Store) State(ctx context.Context, stale bool) (*cluster.State, error) {
 	if err := s.CheckMember(); err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func NotFound(t *text.Template, name string) error {
 // DecisionTimeout bounds the wait for a current state, or for the decision of a server.
 const DecisionTimeout = 4 * time.Second
 
-// Decide returns the result of ask for the local state. The copy may lack a new user or role, so a refusal
+// Decide returns the result of ask for the local state. That state may lack a new user or role, so a refusal
 // is checked against the current state.
 func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
 	view, err := s.State(ctx, true)

@@ -137,7 +137,7 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 		effect = "start on " + effect
 	}
 	if g.TakeOver != nil {
-		effect += " with a copy of " + g.TakeOver.Directory
+		effect += " with the files of " + g.TakeOver.Directory
 	}
 	if image := spec.GetImage(); image != nil {
 		return []string{image.Reference}, effect + ", " + size

@@ -174,8 +174,8 @@ func (c *client) sendAttempt() {
 	a := c.newRequest(servers[c.server%len(servers)])
 	w.SendRequest(a)
 	if a.Input.Command != nil && a.Upload == nil && c.random {
-		if late, ok := w.DrawFailpoint("CopyLate", a.Server.Place(), w.Rates.CopyLate, time.Second, 3*time.Minute); ok {
-			sendLateCopy(w, *a, late)
+		if late, ok := w.DrawFailpoint("DuplicateLate", a.Server.Place(), w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
+			sendLateDuplicate(w, *a, late)
 		}
 	}
 	if hangs, ok := w.DrawFailpoint("Disconnect", a.Server.Place(), w.Rates.Disconnect, 0, time.Second); ok {
@@ -194,7 +194,7 @@ func (c *client) newRequest(server *world.Machine) *world.Request {
 	return &world.Request{
 		Server: server, Input: c.request, Rand: c.rand, Upload: c.newUpload(),
 		OnArrival: func() {
-			if cmd == c.request.Command { // also earlier attempts and late copies
+			if cmd == c.request.Command { // also earlier attempts and late duplicates
 				c.arrived++
 			}
 		},
@@ -211,7 +211,7 @@ func (c *client) newRequest(server *world.Machine) *world.Request {
 func (c *client) giveUpOrWait() {
 	w := c.w
 	if c.random && w.Phase == world.Safety {
-		if pause, ok := w.DrawFailpoint("RetryLate", w.Machines[0].Place(), w.Rates.CopyLate, time.Second, 3*time.Minute); ok {
+		if pause, ok := w.DrawFailpoint("RetryLate", w.Machines[0].Place(), w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
 			c.attempt = w.NextAttempt() // no response or timer has this number
 			attempt := c.attempt
 			w.RunLater(int64(pause), func() {
@@ -230,9 +230,9 @@ func (c *client) giveUpOrWait() {
 	c.finishOp(nil)
 }
 
-// sendLateCopy delivers a duplicate of a request after a long delay, as if a paused server had held
+// sendLateDuplicate delivers a duplicate of a request after a long delay, as if a paused server had held
 // it. After healing, the duplicate arrives only in a restored cluster, where it must have no effect.
-func sendLateCopy(w *world.World, a world.Request, after time.Duration) {
+func sendLateDuplicate(w *world.World, a world.Request, after time.Duration) {
 	generation := w.Generation
 	a.OnResponse = func(world.Response) {}
 	w.RunLater(int64(after), func() {

@@ -94,14 +94,14 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "FloorIsRevision", What: "forgetting an answer raises the floor to the revision of its request, not to its index",
-		Caught: []string{requestOnce}, Harder: sim.LateCopies,
+		Caught: []string{requestOnce}, Harder: sim.LateDuplicates,
 	},
 	{
 		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
 		Caught: []string{histories, "a request is answered in time", panics}, Harder: sim.Lagging,
 	},
 	{
-		Name: "StaleRead", What: "linearizable reads are answered from the server's own copy",
+		Name: "StaleRead", What: "linearizable reads are answered from the server's own state",
 		Caught: []string{histories}, Harder: sim.Lagging,
 	},
 	{

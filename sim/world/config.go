@@ -87,7 +87,7 @@ type Rates struct {
 
 	// Requests.
 	Disconnect    float64
-	CopyLate      float64 // a duplicate or retry arrives minutes late
+	DuplicateLate float64 // a duplicate or retry arrives minutes late
 	RevisionAhead float64 // an id has a future revision, as after a restore
 
 	// Points has the enabled crash points; false means for one crash only. CrashGap is the mean time

@@ -25,7 +25,7 @@ func (d *Daemon) copyDirectory(dir *Dir, a *logv1.Assignment) (err string) {
 		return ""
 	}
 	if _, fails := w.DrawFailpoint("BuildFails", m.Place(), w.Rates.BuildFails, 0, 0); fails || m.DiskNearlyFull {
-		return "the copy of the disks has failed"
+		return "the transfer of the disks has failed"
 	}
 	if takesOver {
 		m.prepareDisks(dir, a)

@@ -40,7 +40,7 @@ func (p Place) String() string {
 // FailpointNames lists all failpoints.
 var FailpointNames = slices.Concat([]string{
 	"Drop", "Duplicate", "Late", "ShimSlow", "ForkFails", "Deaf", "BootHangs", "BootSlow", "EarlyExit", "LateExit",
-	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RetryLate", "RevisionAhead",
+	"SlowKill", "Zombie", "Orphan", "Disconnect", "DuplicateLate", "RetryLate", "RevisionAhead",
 	"BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost",
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
 	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",

@@ -64,11 +64,11 @@ func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
 			return false
 		}
 	}
-	copies := 1
+	deliveries := 1
 	if _, twice := w.DrawFailpoint("Duplicate", way, mix.Duplicate, 0, 0); twice {
-		copies = 2
+		deliveries = 2
 	}
-	for range copies {
+	for range deliveries {
 		at := through + chance.Uniform(r, mix.Latency/2, mix.Latency) + chance.Exponential(r, mix.Latency, 100*mix.Latency)
 		if late, ok := w.DrawFailpoint("Late", way, mix.Late, 100*time.Millisecond, mix.Lateness); ok {
 			at += int64(late)

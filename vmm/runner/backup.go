@@ -46,7 +46,7 @@ func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, mom
 		return errors.New("the hypervisor can't copy the disks of a running VM")
 	}
 
-	// A file may shrink during the copy. Without its end message, a disk is incomplete.
+	// A file may shrink during the backup. Without its end message, a disk is incomplete.
 	sendChecked := func(data *logv1.VolumeData) error {
 		if data.GetEnd() == nil {
 			return send(data)

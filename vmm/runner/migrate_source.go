@@ -151,7 +151,7 @@ func (v *vm) recordOffer(ctx context.Context, l *outgoingMigration) error {
 			recorded <- vmm.ErrSuperseded
 			return
 		}
-		if err := v.checkOpenSizes(); err != nil { // a file may have shrunk during the copy
+		if err := v.checkOpenSizes(); err != nil { // a file may have shrunk during the transfer
 			recorded <- err
 			return
 		}

@@ -150,7 +150,7 @@ func TestReadDiskRejectsRunningWriter(t *testing.T) {
 		}
 		return nil
 	})
-	if err == nil || !strings.Contains(err.Error(), "written during the copy") {
+	if err == nil || !strings.Contains(err.Error(), "written during the transfer") {
 		t.Fatal(err)
 	}
 }

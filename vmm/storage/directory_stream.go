@@ -97,7 +97,7 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 		return err
 	}
 	if now, err := f.Stat(); err != nil || now.Size() != info.Size() || !now.ModTime().Equal(info.ModTime()) {
-		return errors.Join(errors.New("the file was written during the copy"), err)
+		return errors.Join(errors.New("the file was written during the transfer"), err)
 	}
 	return send(sum.endMessage())
 }

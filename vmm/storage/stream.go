@@ -49,7 +49,7 @@ var (
 	// ErrTransfer means that a disk cannot be sent or received now.
 	ErrTransfer = errors.New("the disk can't be copied")
 	// ErrWritten means that a disk has changed while it was sent.
-	ErrWritten = fmt.Errorf("%w: the disk was written during the copy; the VM may have been started or resumed", ErrTransfer)
+	ErrWritten = fmt.Errorf("%w: the disk was written during the transfer; the VM may have been started or resumed", ErrTransfer)
 )
 
 // RawDisk is content that may have holes. The caller reads in ascending order.

@@ -60,7 +60,7 @@ func adviseStale(command *kong.Node, err error) error {
 	if f.Code != failure.ExitNoQuorum {
 		return err
 	}
-	f.Next += "; --stale shows the copy of one server, which may be old"
+	f.Next += "; --stale shows the state of one server, which may be old"
 	return &f
 }
 

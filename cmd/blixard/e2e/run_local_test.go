@@ -177,7 +177,7 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	}
 	c.Fails(failure.ExitNotRun, []string{"cannot share the file", "add :ro"}, "run", "-v", dir+"/app.conf:/etc/app.conf", image)
 
-	// A spec file has such copies, too, and a backup contains them.
+	// A spec file has such uploads, too, and a backup contains them.
 	putFile(t, dir+"/vm.yaml", fmt.Sprintf("name: a\nimage: {reference: %q, args: [sleep, '1000'], files: [{source: ./data, mount_point: /srv}]}\n", image))
 	c.Must("vm", "create", "-f", dir+"/vm.yaml")
 	c.Must("vm", "backup", "a", dir+"/a.backup")

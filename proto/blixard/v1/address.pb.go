@@ -286,7 +286,7 @@ func (x *AddAddressRequest) GetAddress() string {
 type GetAddressRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -338,7 +338,7 @@ func (x *GetAddressRequest) GetStale() bool {
 
 type ListAddressesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1008,7 +1008,7 @@ func (x *UpdateSettingsRequest) GetSettings() *Settings {
 
 type GetPinsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1105,7 +1105,7 @@ func (x *SetPinsRequest) GetPins() *Pins {
 
 type BackupClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Back up the local copy of the server, which may be out of date. It needs no quorum.
+	// Back up the local state of the server, which may be out of date. It needs no quorum.
 	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -142,7 +142,7 @@ type ListEventsRequest struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// Only events after this revision.
 	AfterRevision uint64 `protobuf:"varint,6,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

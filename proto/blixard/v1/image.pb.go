@@ -452,7 +452,7 @@ type GetImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name, the digest, or at least 12 digits with which only one digest begins.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -509,7 +509,7 @@ type ListImagesRequest struct {
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// Only images with all of these labels.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1389,7 +1389,7 @@ func (x *GuestKernel) GetPinned() bool {
 
 type ListKernelsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -532,7 +532,7 @@ type NodeStatus struct {
 	// One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
 	// Removed. Empty: none of them.
 	Reason string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The server votes. A new server first copies the state of the cluster.
+	// The server votes. A new server first receives the state of the cluster.
 	Voter bool `protobuf:"varint,15,opt,name=voter,proto3" json:"voter,omitempty"`
 	// Sentences for people about what the host can run. Only GetNode returns them.
 	Details []string `protobuf:"bytes,16,rep,name=details,proto3" json:"details,omitempty"`
@@ -1095,7 +1095,7 @@ func (x *NodeHypervisor) GetKvm() bool {
 type GetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1152,7 +1152,7 @@ type ListNodesRequest struct {
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// Only nodes with all of these labels.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

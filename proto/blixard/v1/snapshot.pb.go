@@ -449,7 +449,7 @@ func (x *CreateSnapshotRequest) GetSession() uint64 {
 type GetSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -506,7 +506,7 @@ type ListSnapshotsRequest struct {
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// Only snapshots with all of these labels.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Only snapshots of the VM with this name.
 	Vm            string `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`

@@ -925,7 +925,7 @@ type ContainerImage struct {
 	// How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
 	// as the VM writes.
 	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Copies of local files and directories, at most 8.
+	// Uploads of local files and directories, at most 8.
 	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
@@ -1060,10 +1060,10 @@ func (x *ContainerImage) GetKeepInput() bool {
 	return false
 }
 
-// MountedFiles is a read-only copy of a local file or directory.
+// MountedFiles is a read-only upload of a local file or directory.
 type MountedFiles struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An EROFS file system, in which the copy has the name content. A spec file has the local path here.
+	// An EROFS file system, in which the upload has the name content. A spec file has the local path here.
 	Source *ImageRef `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	// An absolute path in the guest. A new volume with the same mount point is filled with the files.
 	MountPoint    string `protobuf:"bytes,2,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`

@@ -1961,7 +1961,7 @@ func (x *CreateVMResult) GetCode() uint32 {
 }
 
 // TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
-// host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled.
+// host, with the files of the directory. It does not start while the service microvm@NAME runs or is enabled.
 type TakeOver struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the host.
@@ -2019,7 +2019,7 @@ func (x *TakeOver) GetDirectory() string {
 type GetVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2077,7 +2077,7 @@ type ListVMsRequest struct {
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// Only VMs with all of these labels.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Only VMs on the node with this name.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
@@ -3323,7 +3323,7 @@ func (x *WaitVMRequest) GetTimeout() *durationpb.Duration {
 type ListVMGenerationsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3518,7 +3518,7 @@ func (x *VMGeneration) GetLayer() uint64 {
 type ExplainVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Return the local copy of the server, which may be out of date.
+	// Return the local state of the server, which may be out of date.
 	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Judge only this many hosts, the oldest first (default: all). The summary then counts only those.
 	MaxHosts      uint32 `protobuf:"varint,3,opt,name=max_hosts,json=maxHosts,proto3" json:"max_hosts,omitempty"`

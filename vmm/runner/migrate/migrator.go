@@ -78,7 +78,7 @@ type Mirror struct {
 	Drive string
 	// Ready means that the target has all data except the newest writes.
 	Ready bool
-	// Ended means that the copy has stopped. Error is set if it failed.
+	// Ended means that the transfer has stopped. Error is set if it failed.
 	Ended bool
 	Error string
 	// Done of Total bytes are copied. Total grows when the guest writes again.

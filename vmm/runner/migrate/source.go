@@ -240,7 +240,7 @@ func (s *Source) mirrorsReady(ctx context.Context) (bool, error) {
 	ready, p := 0, Progress{}
 	for _, m := range states {
 		if m.Ended {
-			return false, fmt.Errorf("the disk %s can't be copied: %s", m.Drive, cmp.Or(m.Error, "QEMU has ended the copy"))
+			return false, fmt.Errorf("the disk %s can't be copied: %s", m.Drive, cmp.Or(m.Error, "QEMU has ended the transfer"))
 		}
 		if m.Ready {
 			ready++

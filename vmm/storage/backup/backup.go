@@ -1,7 +1,7 @@
 // Package backup sends the content that the disks of a running VM have at one moment.
 //
 // The agent freezes the guest's file systems, the hypervisor fixes the content of all disks, and the
-// agent thaws them. Until the copy ends, the hypervisor saves the data that the guest overwrites. The
+// agent thaws them. Until the backup ends, the hypervisor saves the data that the guest overwrites. The
 // guest never waits for the receiver, and a failure ends only the backup.
 package backup
 

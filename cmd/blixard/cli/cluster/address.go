@@ -70,7 +70,7 @@ func addressTable(list ...*blixardv1.Address) output.Table {
 }
 
 type addressListCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *addressListCmd) Run(s *session.Session) error {

@@ -97,7 +97,7 @@ func (c *networkAllowCmd) Run(s *session.Session) error {
 }
 
 type networkListCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *networkListCmd) Run(s *session.Session) error {
@@ -110,7 +110,7 @@ func (c *networkListCmd) Run(s *session.Session) error {
 
 type networkGetCmd struct {
 	Name  string `arg:"" help:"Name of the network." predictor:"network"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *networkGetCmd) Run(s *session.Session) error {

@@ -32,7 +32,7 @@ type NodeCmd struct {
 }
 
 type nodeListCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *nodeListCmd) Run(s *session.Session) error {
@@ -75,7 +75,7 @@ func vmsOn(s *session.Session, node string, stale bool) ([]string, error) {
 
 type nodeGetCmd struct {
 	Name  string `arg:"" help:"Name of the node." predictor:"node"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *nodeGetCmd) Run(s *session.Session) error {

@@ -27,7 +27,7 @@ type pinsCmd struct {
 }
 
 type pinsShowCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *pinsShowCmd) Run(s *session.Session) error {

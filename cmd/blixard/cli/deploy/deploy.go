@@ -40,7 +40,7 @@ type Cmd struct {
 	EnvFile   []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
 	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
 
-	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
+	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 	BuildHere        bool          `help:"Evaluate and build the flake on this machine, and upload the results."`
 	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
 	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`

@@ -49,7 +49,7 @@ func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *o
 		return nil, "", err
 	}
 	if len(p.leftOut) > 0 {
-		note = fmt.Sprintf("The copy of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(p.leftOut), p.leftOut[0])
+		note = fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(p.leftOut), p.leftOut[0])
 	}
 	return f, note, nil
 }

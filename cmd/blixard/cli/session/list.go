@@ -13,7 +13,7 @@ func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
 }
 
 // ListVMs returns all VMs that have the labels. With stale, this and the other lists come from the
-// local copy of a server.
+// local state of a server.
 func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
 	return client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
 		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels})

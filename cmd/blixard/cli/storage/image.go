@@ -82,7 +82,7 @@ func noteRename(t *output.Terminal, before, after *blixardv1.Image) {
 }
 
 type imageListCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *imageListCmd) Run(s *session.Session) error {

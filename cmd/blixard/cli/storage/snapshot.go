@@ -80,7 +80,7 @@ func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
 
 type snapshotGetCmd struct {
 	Name  string `arg:"" help:"Name of the snapshot." predictor:"snapshot"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *snapshotGetCmd) Run(s *session.Session) error {
@@ -93,7 +93,7 @@ func (c *snapshotGetCmd) Run(s *session.Session) error {
 
 type snapshotListCmd struct {
 	VM    string `arg:"" name:"vm" optional:"" help:"Only snapshots of this VM." predictor:"vm"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *snapshotListCmd) Run(s *session.Session) error {

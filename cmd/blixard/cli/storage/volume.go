@@ -214,7 +214,7 @@ func deleteVolumes(s *session.Session, names []string, uids map[string]string, m
 
 type volumeGetCmd struct {
 	Name  string `arg:"" help:"Name of the volume." predictor:"volume"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *volumeGetCmd) Run(s *session.Session) error {
@@ -228,7 +228,7 @@ func (c *volumeGetCmd) Run(s *session.Session) error {
 type volumeListCmd struct {
 	Quiet  bool     `short:"q" help:"Print only the names."`
 	Filter []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only volumes with this name or label, or dangling=true. Repeatable."`
-	Stale  bool     `help:"Read the local copy of the server, which may lag behind."`
+	Stale  bool     `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *volumeListCmd) Run(s *session.Session) error {

@@ -25,7 +25,7 @@ import (
 type backupCmd struct {
 	Name  string `arg:"" help:"Name of the VM." predictor:"vm"`
 	File  string `arg:"" help:"File to write, or - for standard output." predictor:"file"`
-	Pause bool   `xor:"how" help:"Allow a pause during the copy. Only hypervisors other than QEMU need one."`
+	Pause bool   `xor:"how" help:"Allow a pause during the backup. Only hypervisors other than QEMU need one."`
 
 	Memory   bool   `xor:"how" help:"Include the memory of a running VM."`
 	Snapshot string `xor:"how" placeholder:"NAME" help:"Back up an existing snapshot, including memory." predictor:"snapshot"`
@@ -76,7 +76,7 @@ func (c *backupCmd) runBackup(s *session.Session) error {
 		return &failure.Failure{
 			Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up while it runs", c.Name),
 			Why:  resource.HypervisorName(vm.GetStatus().GetHypervisor()) + " cannot copy disks that a guest writes to",
-			Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the copy", c.Name),
+			Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the backup", c.Name),
 		}
 	}
 	return s.WithClusterSession(func(id uint64) error {

@@ -18,7 +18,7 @@ type createCmd struct {
 
 	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${create_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
-	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
+	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 
 	SpecFlags
 	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never (default always)."`

@@ -12,7 +12,7 @@ import (
 
 type explainCmd struct {
 	Name  string `arg:"" help:"Name of the VM." predictor:"vm"`
-	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool   `help:"Read the local state of the server, which may lag behind."`
 }
 
 func (c *explainCmd) Run(s *session.Session) error {

@@ -14,7 +14,7 @@ import (
 
 type listCmd struct {
 	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this label. Repeatable."`
-	Stale bool              `help:"Read the local copy of the server, which may lag behind."`
+	Stale bool              `help:"Read the local state of the server, which may lag behind."`
 	Watch bool              `short:"w" help:"Show each change as it occurs."`
 }
 

@@ -119,7 +119,7 @@ func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
 func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string) error {
 	if !m.isDir {
 		return &failure.Failure{Code: failure.ExitConflict, What: "cannot share the file " + m.source, Why: why,
-			Next: "add :ro to upload a copy, or mount its directory"}
+			Next: "add :ro to upload the file, or mount its directory"}
 	}
 	machine, _ := os.Hostname()
 	base := regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(filepath.Base(m.source)), "")

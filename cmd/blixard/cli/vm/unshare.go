@@ -91,7 +91,7 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 	return err
 }
 
-// replaceShares gives a stopped VM copies in place of its live shares. The update fails if a user has started the VM meanwhile.
+// replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d, annotations := draft.Of(vm), map[string]string{}
 	if fleet, ok := vm.Annotations[vmspec.FleetAnnotation]; ok {
@@ -111,7 +111,7 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		if info, err := os.Stat(share.Source); err != nil {
 			return nil, err
 		} else if share.ReadOnly || !info.IsDir() {
-			fmt.Fprintf(s.Err, "%s becomes a read-only copy.\n", share.Source)
+			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", share.Source)
 			continue
 		}
 		name := volumeFor(vm, share)

@@ -1531,10 +1531,10 @@ func (x *GuestOptions) GetPidsLimit() uint32 {
 	return 0
 }
 
-// MountedFiles is a read-only copy of a file or a directory of the user.
+// MountedFiles is a read-only upload of a file or a directory of the user.
 type MountedFiles struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An EROFS file system, in which the copy has the name content.
+	// An EROFS file system, in which the upload has the name content.
 	Source *Artifact `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	// Absolute path in the guest. A new volume with the same mount point is filled with the files.
 	MountPoint    string `protobuf:"bytes,2,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
@@ -1586,12 +1586,12 @@ func (x *MountedFiles) GetMountPoint() string {
 	return ""
 }
 
-// Disk is a copy of an artifact that one VM owns, or an empty one.
+// Disk belongs to one VM, and begins empty or with the content of an artifact.
 type Disk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// [a-z0-9-]{1,20}, unique in the VM; the guest sees it as the disk's serial.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Initial content: a raw or qcow2 image, without a backing file. The VM's copy is
+	// Initial content: a raw or qcow2 image, without a backing file. The VM's disk is
 	// always raw. Empty: a blank disk of size_mib.
 	Source *Artifact `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
 	// MiB; at least the size of the disk in source. 0: that size.
@@ -6344,7 +6344,7 @@ type VMDisk struct {
 	// The host was lost before it reported the disk, and the VM then began to wait for its host.
 	// That host uses the file if it has one, and otherwise creates the disk.
 	Awaited bool `protobuf:"varint,10,opt,name=awaited,proto3" json:"awaited,omitempty"`
-	// A directory of microvm.nix on the host, which the disk is a copy of when it is made.
+	// A directory of microvm.nix on the host, whose files the disk gets when it is made.
 	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -57,7 +57,7 @@ type DiskServiceClient interface {
 	// FAILED_PRECONDITION: a running VM may write to the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// CaptureDisks streams the content that disks of a running VM have at one moment. The VM continues to run.
-	// FAILED_PRECONDITION: the VM does not run under QEMU, or the copy was ended to protect the VM.
+	// FAILED_PRECONDITION: the VM does not run under QEMU, or the backup was ended to protect the VM.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
@@ -180,7 +180,7 @@ type DiskServiceHandler interface {
 	// FAILED_PRECONDITION: a running VM may write to the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// CaptureDisks streams the content that disks of a running VM have at one moment. The VM continues to run.
-	// FAILED_PRECONDITION: the VM does not run under QEMU, or the copy was ended to protect the VM.
+	// FAILED_PRECONDITION: the VM does not run under QEMU, or the backup was ended to protect the VM.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.

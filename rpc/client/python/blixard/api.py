@@ -453,12 +453,12 @@ class AddressStatus(TypedDict, total=False):
 
 class GetAddressRequest(TypedDict, total=False):
     address: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
 class ListAddressesRequest(TypedDict, total=False):
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -582,7 +582,7 @@ class NodeStatus(TypedDict, total=False):
     # One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
     # Removed. Empty: none of them.
     reason: str
-    # The server votes. A new server first copies the state of the cluster.
+    # The server votes. A new server first receives the state of the cluster.
     voter: bool
     # Sentences for people about what the host can run. Only GetNode returns them.
     details: list[str]
@@ -760,7 +760,7 @@ class UpdateSettingsRequest(TypedDict, total=False):
 
 
 class GetPinsRequest(TypedDict, total=False):
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -789,7 +789,7 @@ class SetPinsRequest(TypedDict, total=False):
 
 
 class BackupClusterRequest(TypedDict, total=False):
-    # Back up the local copy of the server, which may be out of date. It needs no quorum.
+    # Back up the local state of the server, which may be out of date. It needs no quorum.
     stale: bool
 
 
@@ -1046,7 +1046,7 @@ class ListEventsRequest(TypedDict, total=False):
     node: str
     # Only events after this revision.
     afterRevision: Int64
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -1273,7 +1273,7 @@ class ContainerImage(TypedDict, total=False):
     # How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
     # as the VM writes.
     sizeBytes: Int64
-    # Copies of local files and directories, at most 8.
+    # Uploads of local files and directories, at most 8.
     files: list[MountedFiles]
     # Start the program on a terminal.
     terminal: bool
@@ -1325,8 +1325,8 @@ class GuestOptions(TypedDict, total=False):
 
 
 class MountedFiles(TypedDict, total=False):
-    """MountedFiles is a read-only copy of a local file or directory."""
-    # An EROFS file system, in which the copy has the name content. A spec file has the local path here.
+    """MountedFiles is a read-only upload of a local file or directory."""
+    # An EROFS file system, in which the upload has the name content. A spec file has the local path here.
     source: ImageRef
     # An absolute path in the guest. A new volume with the same mount point is filled with the files.
     mountPoint: str
@@ -1720,7 +1720,7 @@ class VMStats(TypedDict, total=False):
 class GetImageRequest(TypedDict, total=False):
     # The name, the digest, or at least 12 digits with which only one digest begins.
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -1786,7 +1786,7 @@ class ListImagesRequest(TypedDict, total=False):
     pageToken: str
     # Only images with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -1861,7 +1861,7 @@ class DeleteImageRequest(TypedDict, total=False):
 
 
 class ListKernelsRequest(TypedDict, total=False):
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -1961,7 +1961,7 @@ class NetworkAddress(TypedDict, total=False):
 
 class GetNetworkRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -1971,7 +1971,7 @@ class ListNetworksRequest(TypedDict, total=False):
     pageToken: str
     # Only networks with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2014,7 +2014,7 @@ class DeleteNetworkRequest(TypedDict, total=False):
 
 class GetNodeRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2024,7 +2024,7 @@ class ListNodesRequest(TypedDict, total=False):
     pageToken: str
     # Only nodes with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2242,14 +2242,14 @@ class SecretStatus(TypedDict, total=False):
 
 class GetSecretRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
 class ListSecretsRequest(TypedDict, total=False):
     # Return only the secrets with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2342,7 +2342,7 @@ class SnapshotStatus(TypedDict, total=False):
 
 class GetSnapshotRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2352,7 +2352,7 @@ class ListSnapshotsRequest(TypedDict, total=False):
     pageToken: str
     # Only snapshots with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
     # Only snapshots of the VM with this name.
     vm: str
@@ -2626,7 +2626,7 @@ class CreateVMRequest(TypedDict, total=False):
 
 class TakeOver(TypedDict, total=False):
     """TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
-    host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled."""
+    host, with the files of the directory. It does not start while the service microvm@NAME runs or is enabled."""
     # The name of the host.
     node: str
     # In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
@@ -2670,7 +2670,7 @@ class Error(TypedDict, total=False):
 
 class GetVMRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2681,7 +2681,7 @@ class ListVMsRequest(TypedDict, total=False):
     pageToken: str
     # Only VMs with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
     # Only VMs on the node with this name.
     node: str
@@ -2849,7 +2849,7 @@ class WaitVMRequest(TypedDict, total=False):
 
 class ListVMGenerationsRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2875,7 +2875,7 @@ class VMGeneration(TypedDict, total=False):
 
 class ExplainVMRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
     # Judge only this many hosts, the oldest first (default: all). The summary then counts only those.
     maxHosts: int
@@ -2971,7 +2971,7 @@ class StreamVMLogsResponse(TypedDict, total=False):
 
 class GetVolumeRequest(TypedDict, total=False):
     name: str
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 
@@ -2981,7 +2981,7 @@ class ListVolumesRequest(TypedDict, total=False):
     pageToken: str
     # Only volumes with all of these labels.
     labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
+    # Return the local state of the server, which may be out of date.
     stale: bool
 
 

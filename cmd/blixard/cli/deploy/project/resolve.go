@@ -145,7 +145,7 @@ func (m mounter) add(mount specfile.LocalMount, name string) error {
 		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume", live.Source, old.GetStatus().GetNode(), old.Name)
 	case missing == nil && !info.IsDir():
 		m.addCopy(mount)
-		m.notef("the file %s is a read-only copy, because %s", shown, why)
+		m.notef("the file %s is a read-only upload, because %s", shown, why)
 	default:
 		m.notef("%s is copied into the volume %s once, because %s; with :ro, each deploy copies it", shown, volume, why)
 		return m.addVolume(mount, volume, name)

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// runWithCopy returns a story in which the VM ha-0 runs, and another host has a current copy of its disk.
+// runWithCopy returns a story in which the VM ha-0 runs, and another host has an in-sync copy of its disk.
 func runWithCopy(t *testing.T) (s *story, writer, mirror *world.Machine) {
 	s = newStory(t, Config{})
 	s.UploadImage()
@@ -20,7 +20,7 @@ func runWithCopy(t *testing.T) (s *story, writer, mirror *world.Machine) {
 	s.Do(client.NewOperation(&logv1.CreateVMOp{Name: "ha-0", Spec: spec}))
 
 	_, writer = s.AwaitRunning("ha-0")
-	s.Until("the copy is current", time.Minute, func() bool { return len(s.View().VM("ha-0").CopyNodes) > 0 })
+	s.Until("the copy is in sync", time.Minute, func() bool { return len(s.View().VM("ha-0").CopyNodes) > 0 })
 	return s, writer, s.ByID(s.View().VM("ha-0").CopyNodes[0])
 }
 

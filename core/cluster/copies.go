@@ -266,10 +266,10 @@ func (tx *tx) followCopies(old *logv1.VM) {
 	case record.IsMigrating(vm):
 		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
 		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-		if isCurrent := tx.copySite().HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
+		if isInSync := tx.copySite().HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isInSync && !isPreparing {
 			tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
 			tx.putRecord(vmKey(vm.Name), vm)
-		} else if isCurrent && isPreparing && vm.Migration.Listening {
+		} else if isInSync && isPreparing && vm.Migration.Listening {
 			vm.Migration = clone(vm.Migration)
 			vm.Migration.State, vm.Migration.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(target.Node)
 			tx.putAssignment(vm, node)

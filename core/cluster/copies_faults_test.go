@@ -33,7 +33,7 @@ func (s copyFixture) reportData(host uint64, change func(*logv1.VolumeReport)) {
 func (s copyFixture) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), s.bee).Mirror }
 
 // proposeForData lets the session of the volume data make a proposal about its mirror on bee.
-func (s copyFixture) proposeForData(change *logv1.SetChange) {
+func (s copyFixture) proposeForData(change *logv1.InSyncChange) {
 	v := s.Volume("data")
 	change.Version = v.OrderRevision
 	change.SessionKey = v.Replication.SessionKey
@@ -43,8 +43,8 @@ func (s copyFixture) proposeForData(change *logv1.SetChange) {
 
 // findDifference ends the verification of the volume data with a difference.
 func (s copyFixture) findDifference() {
-	s.proposeForData(&logv1.SetChange{
-		Kind: logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED, Verification: s.dataMirror().Verification.Id,
+	s.proposeForData(&logv1.InSyncChange{
+		Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED, Verification: s.dataMirror().Verification.Id,
 		Differences: []*logv1.Extent{{Length: 4096}},
 	})
 }
@@ -75,7 +75,7 @@ func TestOnlyCopyThatIsOutdated(t *testing.T) {
 	recovery := &logv1.RecoverVolumeOp{Name: "data", From: "ant"}
 	alone := func(t *testing.T) copyFixture {
 		s := newCopyFixture(t)
-		s.proposeForData(&logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP})
+		s.proposeForData(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP})
 		return s
 	}
 
@@ -112,7 +112,7 @@ func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
 
 func TestSlowMirrorIsReplaced(t *testing.T) {
 	s := newCopyFixture(t)
-	s.proposeForData(&logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP})
+	s.proposeForData(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP})
 	id := &logv1.CopyID{NodeId: s.bee, Copy: copies.On(s.Volume("data"), s.bee).Copy}
 	s.reportData(s.ant, func(r *logv1.VolumeReport) {
 		r.Replication.Progress = []*logv1.CopyProgress{{Id: id, Condition: logv1.CopyCondition_COPY_CONDITION_TOO_SLOW}}

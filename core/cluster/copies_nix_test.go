@@ -44,7 +44,7 @@ func TestVolumesWithCopiesReplaceTheDirectoryOfAFlake(t *testing.T) {
 
 	s.reportBuilt("/nix/store/two")
 	s.runHosts()
-	s.wantSet(s.cat, s.dog)
+	s.wantInSync(s.cat, s.dog)
 	wantFields(t, s.VM("db"), fields{"Disks": nil, "CopyNodes": []uint64{s.dog}})
 	wantEqual(t, s.Preparations(s.dog)[0].Runner.StorePath, "/nix/store/two")
 	s.reportRunning("db") // with the short lease

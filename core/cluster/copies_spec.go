@@ -209,7 +209,7 @@ func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
 	return volumeResponse(tx.Volume(v.Name))
 }
 
-// recoverVolume orders the recovery of a volume, and of the others of its VM that have no current copy on that host.
+// recoverVolume orders the recovery of a volume, and of the others of its VM that have no in-sync copy on that host.
 func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
 	v, from, site := tx.Volume(op.Name), tx.NodeByName(op.From), tx.copySite()
 	switch {
@@ -232,7 +232,7 @@ func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
 	return volumeResponse(tx.Volume(v.Name))
 }
 
-// verifyVolume orders the comparison of the current copies of a volume.
+// verifyVolume orders the comparison of the in-sync copies of a volume.
 func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 	v := tx.Volume(op.Name)
 	if v == nil {

@@ -41,7 +41,7 @@ func sameQEMU(h *logv1.HostFacts) { h.Hypervisors[0].Version, h.Hypervisors[1].V
 func keyFor(name any) []byte { return fmt.Appendf(nil, "%32v", name) }
 
 // reportCopies reports that a host has carried out its orders. change returns the proposal of a writer, or nil.
-func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrder) *logv1.SetChange) (isNews bool) {
+func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrder) *logv1.InSyncChange) (isNews bool) {
 	revision, orders := s.VolumeOrders(host)
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.Node(host).Host.VolumeSequence + 1}
 	for _, o := range orders {
@@ -64,21 +64,21 @@ func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrd
 }
 
 // nextChange returns what a session proposes, whose responding mirrors catch up at once.
-func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.SetChange {
-	c := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
+func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+	c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
 	if len(o.SessionKey) == 0 {
 		return c
 	}
 	for _, p := range o.Peers {
 		if p.Verification != nil && !isUnresponsive(s.Node(p.Id.NodeId)) {
-			c.Kind = logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED
+			c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED
 			c.Id = p.Id
 			c.Verification = p.Verification.Id
 			return c
 		}
 		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Id.NodeId)); belongs != p.InSync {
-			if c.Kind, c.Id = logv1.SetChangeKind_SET_CHANGE_KIND_DROP, p.Id; belongs {
-				c.Kind = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+			if c.Kind, c.Id = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, p.Id; belongs {
+				c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 			}
 			return c
 		}
@@ -105,12 +105,12 @@ func (s copyFixture) runHosts() {
 	s.t.Fatal("the copies don't come to rest")
 }
 
-// wantSet checks the set of each volume of db, and that the hosts reserve the space of all copies.
-func (s copyFixture) wantSet(hosts ...uint64) {
+// wantInSync checks the in-sync copies of each volume of db, and that the hosts reserve the space of all copies.
+func (s copyFixture) wantInSync(hosts ...uint64) {
 	s.t.Helper()
 	reserved := map[uint64]int64{}
 	for _, h := range s.VM("db").Volumes {
-		wantEqual(s.t, fmt.Sprint(h.Volume, copies.InSet(s.Volume(h.Volume))), fmt.Sprint(h.Volume, hosts))
+		wantEqual(s.t, fmt.Sprint(h.Volume, copies.InSyncHosts(s.Volume(h.Volume))), fmt.Sprint(h.Volume, hosts))
 		for id, mib := range copies.Reservations(s.Volume(h.Volume)) {
 			reserved[id] += mib
 		}
@@ -127,7 +127,7 @@ func (s copyFixture) explain() string {
 
 func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 	s := newCopyFixture(t)
-	s.wantSet(s.ant, s.bee)
+	s.wantInSync(s.ant, s.bee)
 	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.bee}, "Disks": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
 	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
 
@@ -135,41 +135,41 @@ func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
 	wantEqual(t, s.wantAssigned("db").Volumes[1].Volume.Replication.Writer, true)
 	s.runHosts()
-	s.wantSet(s.bee)
+	s.wantInSync(s.bee)
 	wantFields(t, s.VM("db"), fields{"CopyNodes": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_LONG})
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.PlaceOp{})
 	s.runHosts()
-	s.wantSet(s.bee, s.cat)
+	s.wantInSync(s.bee, s.cat)
 	wantEqual(t, copies.On(s.Volume("data"), s.ant).Removing, true)
 }
 
-func TestOnlyTheSessionChangesTheSetWithItsVersion(t *testing.T) {
-	for name, spoil := range map[string]func(*logv1.SetChange){
-		"a version from before the mirror has joined": func(c *logv1.SetChange) { c.Version = 1 },
-		"another session": func(c *logv1.SetChange) { c.SessionKey = keyFor("other") },
-		"another file":    func(c *logv1.SetChange) { c.Id.Copy++ },
+func TestOnlyTheSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
+	for name, spoil := range map[string]func(*logv1.InSyncChange){
+		"a version from before the mirror has joined": func(c *logv1.InSyncChange) { c.Version = 1 },
+		"another session": func(c *logv1.InSyncChange) { c.SessionKey = keyFor("other") },
+		"another file":    func(c *logv1.InSyncChange) { c.Id.Copy++ },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newCopyFixture(t)
-			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
-				c := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+				c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 				spoil(c)
 				return c
 			})
-			s.wantSet(s.ant, s.bee)
+			s.wantInSync(s.ant, s.bee)
 		})
 	}
 }
 
-func TestVMWaitsWithoutCurrentCopyUntilRecovered(t *testing.T) {
+func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 	s := newCopyFixture(t)
 	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	op := &logv1.RecoverVolumeOp{Name: "data", From: "bee"}
 	s.refuse(op, unmet, text.RecoverNeedless, "data", "bee", "ant")
-	s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
-		return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+	s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+		return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 	})
 	s.fenceHost(s.ant, false)
 	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
@@ -183,7 +183,7 @@ func TestVMWaitsWithoutCurrentCopyUntilRecovered(t *testing.T) {
 	_, orders := s.VolumeOrders(s.ant)
 	wantEqual(t, len(orders), 0) // the host keeps its files as left-behind disks
 	s.runHosts()
-	s.wantSet(s.bee, s.cat)
+	s.wantInSync(s.bee, s.cat)
 }
 
 func TestWaitingVMWithCopiesMovesWhenItsHostIsRemoved(t *testing.T) {
@@ -194,17 +194,17 @@ func TestWaitingVMWithCopiesMovesWhenItsHostIsRemoved(t *testing.T) {
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Run": true})
-	s.wantSet(s.bee, s.cat)
+	s.wantInSync(s.bee, s.cat)
 }
 
 func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
 	s := newCopyFixture(t)
 	s.accept(&logv1.DrainOp{Name: "bee"})
-	s.wantSet(s.ant, s.bee)
+	s.wantInSync(s.ant, s.bee)
 	wantFields(t, copies.On(s.Volume("data"), s.bee), fields{"Mirror.Retiring": false})
 	wantEqual(t, s.Node(s.bee).Drain.Done, false)
 	s.runHosts()
-	s.wantSet(s.ant, s.cat)
+	s.wantInSync(s.ant, s.cat)
 	wantEqual(t, s.Node(s.bee).Drain.Done, true)
 	s.accept(&logv1.RemoveNodeOp{Name: "bee"})
 }
@@ -225,7 +225,7 @@ func TestOwnVolumeIsDeletedWithItsVM(t *testing.T) {
 	own := s.VM("db").Spec.Volumes[1].Volume
 	s.refuse(&logv1.GrowVolumeOp{Name: own, SizeMib: 20}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, own, "db")
 	s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200})
-	s.wantSet(s.ant, s.bee)
+	s.wantInSync(s.ant, s.bee)
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.fenceHost(s.ant, false)
 	s.runHosts()
@@ -249,7 +249,7 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 		logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.copies", text.CopiesNeedHosts, 3, 2)
 }
 
-func TestLostWriterWithoutCurrentCopyIsNotPromoted(t *testing.T) {
+func TestLostWriterWithoutInSyncCopyIsNotPromoted(t *testing.T) {
 	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
 	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 	s.fenceHost(s.ant, false)
@@ -268,7 +268,7 @@ func TestLostOwnVolumeCanBeGivenUp(t *testing.T) {
 	s.refuseInvalid(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"root"}}, "new_disks")
 	s.accept(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"late"}})
 	s.runHosts()
-	s.wantSet(s.bee, s.cat)
+	s.wantInSync(s.bee, s.cat)
 }
 
 func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
@@ -290,7 +290,7 @@ func newRestoringFixture(t *testing.T) copyFixture {
 	return s
 }
 
-func TestMirrorsStayOutsideTheSetDuringARestore(t *testing.T) {
+func TestMirrorsStayOutOfSyncDuringARestore(t *testing.T) {
 	s := newRestoringFixture(t)
 	mayReplace := func() bool {
 		return replica.MayReplace(s.assignmentFor(s.VM("db"), s.ant).Volumes[0].Volume.Replication)
@@ -331,20 +331,20 @@ func (s copyFixture) loseWriter(name string) {
 }
 
 func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
-	for _, isCurrent := range []bool{true, false} {
+	for _, isInSync := range []bool{true, false} {
 		s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
 		s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
 		s.runHosts()
-		if !isCurrent {
-			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
-				return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+		if !isInSync {
+			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+				return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 			})
 		}
-		if s.loseWriter("data"); !isCurrent {
+		if s.loseWriter("data"); !isInSync {
 			wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
 			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 		}
-		wantValues(t, copies.InSet(s.Volume("data")), s.bee)
+		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.bee)
 		wantEqual(t, s.wantAssigned("db").Run, false)
 		host, o := s.sideObservation(s.VM("db"), true)
 		o.Phase, o.Reason, o.Message = logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped by its user"
@@ -353,7 +353,7 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
 		revision := s.VM("db").AssignmentRevision
 		s.runHosts()
-		wantValues(t, copies.InSet(s.Volume("data")), s.ant, s.bee)
+		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.ant, s.bee)
 		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.ant).Run, true)
 	}
 }
@@ -368,7 +368,7 @@ func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
 	s.fenceHost(s.ant, true)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
-	wantValues(t, copies.InSet(s.Volume("data")), s.bee, s.cat)
+	wantValues(t, copies.InSyncHosts(s.Volume("data")), s.bee, s.cat)
 }
 
 func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
@@ -410,7 +410,7 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 	s.fenceHost(s.VM("db").CopyNodes[1], false)
 	s.runHosts()
 	got := s.explain()
-	if !strings.Contains(got, "only after 'blixard node confirm-off ant'") || !strings.Contains(got, "has 2 current copies, and should have 3") {
+	if !strings.Contains(got, "only after 'blixard node confirm-off ant'") || !strings.Contains(got, "has 2 in-sync copies, and should have 3") {
 		t.Errorf("got %s", got)
 	}
 	s = newCopyFixture(t)
@@ -530,11 +530,11 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesAwaitLongLease.With("cat", "bee"))), true)
 }
 
-// changeSet reports one change of the set of one volume by the writer on ant. host is the mirror that it concerns.
-func (s copyFixture) changeSet(volume string, kind logv1.SetChangeKind, host uint64) {
+// changeInSyncCopies reports one change of the in-sync copies of one volume by the writer on ant. host is the mirror that it concerns.
+func (s copyFixture) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, host uint64) {
 	v := s.Volume(volume)
 	o := s.State.replicationOrder(v, s.ant)
-	change := &logv1.SetChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: host, Copy: copies.On(v, host).Copy}}
+	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: host, Copy: copies.On(v, host).Copy}}
 	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
 		Revision: s.index, Sequence: s.Node(s.ant).Host.VolumeSequence + 1,
 		Changed: []*logv1.VolumeReport{{
@@ -544,24 +544,24 @@ func (s copyFixture) changeSet(volume string, kind logv1.SetChangeKind, host uin
 	}})
 }
 
-const addCopy, dropCopy = logv1.SetChangeKind_SET_CHANGE_KIND_ADD, logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+const addCopy, dropCopy = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
 
 func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
 	s := newCopyFixture(t)
 	root := s.VM("db").Volumes[1].Volume
 	s.accept(&logv1.DrainOp{Name: "bee"})
 	s.reportCopies(s.cat, s.nextChange)
-	s.changeSet(root, addCopy, s.cat)
-	wantValues(t, copies.InSet(s.Volume(root)), s.ant, s.bee, s.cat)
+	s.changeInSyncCopies(root, addCopy, s.cat)
+	wantValues(t, copies.InSyncHosts(s.Volume(root)), s.ant, s.bee, s.cat)
 	wantFields(t, copies.On(s.Volume(root), s.bee), fields{"Mirror.Retiring": false})
 	s.runHosts()
-	s.wantSet(s.ant, s.cat)
+	s.wantInSync(s.ant, s.cat)
 }
 
-func TestRecoveryKeepsACopyThatLeftTheSetLater(t *testing.T) {
+func TestRecoveryKeepsACopyThatFellOutOfSyncLater(t *testing.T) {
 	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
-	s.changeSet("data", dropCopy, s.bee)
-	s.changeSet("data", dropCopy, s.cat)
+	s.changeInSyncCopies("data", dropCopy, s.bee)
+	s.changeInSyncCopies("data", dropCopy, s.cat)
 	s.fenceHost(s.ant, false)
 	s.fenceHost(s.ant, true)
 	s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
@@ -572,7 +572,7 @@ func TestRecoveryKeepsACopyThatLeftTheSetLater(t *testing.T) {
 func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
 	s := newCopyFixture(t)
 	root := s.VM("db").Volumes[1].Volume
-	s.changeSet(root, dropCopy, s.bee)
+	s.changeInSyncCopies(root, dropCopy, s.bee)
 	s.fenceHost(s.ant, false)
 	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover "+root+" --from bee"), true)
 	s.accept(&logv1.RecoverVolumeOp{Name: root, From: "bee"})
@@ -582,10 +582,10 @@ func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
 }
 
-func TestCurrentCopiesOnDifferentHostsAreCollected(t *testing.T) {
+func TestInSyncCopiesOnDifferentHostsAreCollected(t *testing.T) {
 	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
-	s.changeSet("data", dropCopy, s.bee)
-	s.changeSet(s.VM("db").Volumes[1].Volume, dropCopy, s.cat)
+	s.changeInSyncCopies("data", dropCopy, s.bee)
+	s.changeInSyncCopies(s.VM("db").Volumes[1].Volume, dropCopy, s.cat)
 	s.fenceHost(s.ant, false)
 	s.fenceHost(s.ant, true)
 	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesScattered.With("ant"))), true)
@@ -630,11 +630,11 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		s.accept(updateCmd("web", spec))
 		s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 		s.runHosts()
-		wantEqual(t, len(copies.InSet(s.Volume("mirrored"))), 3)
+		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)
 
 		s.bootHost(s.dog)
 		s.runHosts()
 		wantEqual(t, s.Volume("mirrored").NodeId, s.Volume("other").NodeId)
-		wantEqual(t, len(copies.InSet(s.Volume("mirrored"))), 3)
+		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)
 	}
 }

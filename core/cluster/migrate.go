@@ -221,7 +221,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 		for _, v := range volumes {
 			less.DiskMiB -= record.VolumeMiB(v)
 		}
-		if id := r.ClaimAmong(copies.InSet(volumes[0]), vm, less, func(id uint64) bool { return s.copySite().HasCopiesOn(vm, id) && fits(id) }); id != 0 {
+		if id := r.ClaimAmong(copies.InSyncHosts(volumes[0]), vm, less, func(id uint64) bool { return s.copySite().HasCopiesOn(vm, id) && fits(id) }); id != 0 {
 			return s.Node(id)
 		}
 	}

@@ -71,7 +71,7 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 			s.sendReport(s.ant, gone)
 			s.apply(&logv1.PlaceOp{})
 			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Placement.Abandoned": false})
-			s.wantSet(s.bee)
+			s.wantInSync(s.bee)
 		})
 	}
 }

@@ -344,7 +344,7 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 }
 
 // addVolumeNeeds restricts n to the hosts of the spec's volumes. The size of the unbound volumes is
-// added to n, and returned. If moving is not nil, that VM may also go to the current copies that no other VM uses.
+// added to n, and returned. If moving is not nil, that VM may also go to the in-sync copies that no other VM uses.
 func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *logv1.VM) (mib uint64) {
 	for _, m := range spec.GetVolumes() {
 		v := s.Volume(m.Volume)
@@ -566,7 +566,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
-		if mutant.On("SetVersionIgnored") && r.Replication.GetChange() != nil {
+		if mutant.On("InSyncVersionIgnored") && r.Replication.GetChange() != nil {
 			r.Replication.Change.Version, news.Revision = old.GetOrderRevision(), old.GetOrderRevision()
 		}
 		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)

@@ -51,7 +51,7 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 			m.Percent = min(progress.GetPercent(), 100)
 		}
 
-		// A mirror that is dropped again and again stays too slow while it is in the set, so that it is replaced.
+		// A mirror that is dropped again and again stays too slow while it is in sync, so that it is replaced.
 		condition := progress.GetCondition()
 		if m.InSync && condition != tooSlow {
 			condition = noCondition

@@ -83,7 +83,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	needsStep := func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
-		return !staysInSet(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId) || s.isVerificationDue(m)
+		return !staysInSync(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId) || s.isVerificationDue(m)
 	}
 
 	r := v.Replication
@@ -112,11 +112,11 @@ func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) 
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
-	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSet(v), v.NodeId)
+	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSyncHosts(v), v.NodeId)
 	return hasWriter && !v.Replication.GetRestoring() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
 		canProgress := m != nil && !isFailing(m) && m.Condition != writerUnreadable
-		isChanging := canProgress && !staysInSet(m)
+		isChanging := canProgress && !staysInSync(m)
 		return responds(s.Node(c.NodeId)) && (c.Removing || isChanging)
 	})
 }
@@ -163,12 +163,12 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	return edits
 }
 
-// neededHosts returns the hosts that are in the set of each volume, unless enough of their successors are.
+// neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
 func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
-	common, successors, wanted := InSet(edits[0].Volume), slices.Clone(hosts), len(hosts)
+	common, successors, wanted := InSyncHosts(edits[0].Volume), slices.Clone(hosts), len(hosts)
 	for _, e := range edits {
-		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSet(e.Volume), id) })
+		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSyncHosts(e.Volume), id) })
 		own := s.hostsFor(e.Volume, hosts)
 		successors = slices.DeleteFunc(successors, func(id uint64) bool { return !slices.Contains(own, id) })
 		wanted = min(wanted, Wanted(e.Volume))
@@ -373,18 +373,18 @@ func (s Site) freeMiB(n *logv1.Node) uint64 {
 	return uint64(max(free, 0))
 }
 
-// moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in the set,
+// moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in sync,
 // except those on the needed hosts.
 func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	v, s := e.Volume, e.site
-	inSet := InSet(v)
-	current := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSet, id) })
+	inSync := InSyncHosts(v)
+	ready := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSync, id) })
 	if target != 0 && !slices.Contains(hosts, target) {
 		hosts = append(slices.Clip(hosts), target)
 	}
 	for _, id := range hosts {
 		n := s.Node(id)
-		if id == v.NodeId || len(inSet) == 0 || !responds(n) || On(v, id) != nil || !s.canHold(v, n) || len(v.Copies) >= maxMirrors {
+		if id == v.NodeId || len(inSync) == 0 || !responds(n) || On(v, id) != nil || !s.canHold(v, n) || len(v.Copies) >= maxMirrors {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
@@ -398,11 +398,11 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	for _, c := range slices.Clone(v.Copies) {
 		switch m := c.Mirror; {
 		case m == nil || v.Replication.RecoverFrom == c.NodeId:
-		case staysInSet(m) && v.Replication.RepairFrom != 0: // the repair may need it
-		case s.isRetired(m) && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v),
+		case staysInSync(m) && v.Replication.RepairFrom != 0: // the repair may need it
+		case s.isRetired(m) && len(inSync) > 0 && responds(s.Node(v.NodeId)) && len(ready) >= Wanted(v),
 			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
 			e.giveUpMirror(c)
-		case m.Retiring != ((len(current) >= Wanted(v) || mutant.On("OldCopyGoesFirst")) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
+		case m.Retiring != ((len(ready) >= Wanted(v) || mutant.On("OldCopyGoesFirst")) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
 			m.Retiring = !m.Retiring
 			e.Reorder()
 			e.verifyBeforeRetiring(m)
@@ -410,7 +410,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	}
 }
 
-// isRetired reports whether a retiring mirror has left the set, and its last verification has ended or never will.
+// isRetired reports whether a retiring mirror is out of sync, and its last verification has ended or never will.
 func (s Site) isRetired(m *logv1.Mirror) bool {
 	return m.Retiring && !m.InSync && (m.Verification == nil || s.isAbsentTooLong(m))
 }

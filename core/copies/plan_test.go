@@ -13,7 +13,7 @@ import (
 func noLabels(*logv1.Node) map[string]string { return nil }
 
 // Seed 300331: the drain of host 2 never ended, and the volume stayed lost.
-func TestLastCurrentCopyIsPromotedOnDrainedHost(t *testing.T) {
+func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 	s := Site{Generation: 1, Index: 100, Node: func(id uint64) *logv1.Node {
 		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 		if id == 2 {
@@ -75,7 +75,7 @@ func TestRestoredVolumeAdoptsTheSizeOfItsWriter(t *testing.T) {
 	}
 }
 
-// planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have current mirrors.
+// planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have in-sync mirrors.
 // The host with the id drained is being drained.
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	v := &logv1.ClusterVolume{
@@ -150,7 +150,7 @@ func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
 	}
 }
 
-// Seed 1223063: one volume waited for `volume recover`, so the other one stayed lost beside its current mirror.
+// Seed 1223063: one volume waited for `volume recover`, so the other one stayed lost beside its in-sync mirror.
 func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
 	for hasAllReports, want := range map[bool]uint64{false: 1, true: 2} {
 		s := Site{Labels: noLabels, HasAllReports: func() bool { return hasAllReports }, Node: func(id uint64) *logv1.Node {
@@ -259,10 +259,10 @@ func TestFullHostOfVMKeepsNoCopyOutOfItsZone(t *testing.T) {
 }
 
 func TestFullHostOfVMKeepsNoCopyOnDrainedHost(t *testing.T) {
-	current := func(id uint64) *logv1.VolumeCopy {
+	inSync := func(id uint64) *logv1.VolumeCopy {
 		return &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Made: true}}
 	}
-	if v := besideFullHost(3, current(3), current(4)); !On(v, 3).Mirror.Retiring || On(v, 4).Mirror.Retiring {
+	if v := besideFullHost(3, inSync(3), inSync(4)); !On(v, 3).Mirror.Retiring || On(v, 4).Mirror.Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 3 to retire", v)
 	}
 }

@@ -10,32 +10,32 @@ import (
 )
 
 const (
-	proposesOpen     = logv1.SetChangeKind_SET_CHANGE_KIND_OPEN
-	proposesAdd      = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
-	proposesDrop     = logv1.SetChangeKind_SET_CHANGE_KIND_DROP
-	proposesNewer    = logv1.SetChangeKind_SET_CHANGE_KIND_NEWER
-	proposesVerified = logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED
+	proposesOpen     = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN
+	proposesAdd      = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+	proposesDrop     = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
+	proposesNewer    = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER
+	proposesVerified = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED
 )
 
 // decideLate decides a proposal with an older version, which may be nil, if nothing that concerns it has changed since.
 // Each change of a mirror's key or error is a new version, so a mirror could otherwise void its own Drop again and again.
-func (e *Edit) decideLate(change *logv1.SetChange) {
+func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	r := e.Volume.Replication
 	if change == nil || change.Version > e.Volume.OrderRevision {
 		return
 	}
 
 	m := e.mirrorWithID(change.Id).GetMirror()
-	hasStayedInSet := m.GetInSync() && change.Version >= m.JoinedRevision
+	hasStayedInSync := m.GetInSync() && change.Version >= m.JoinedRevision
 
 	var stillApplies bool
 	switch change.Kind {
 	case proposesOpen: // an Open from before the present session must not end that session
 		stillApplies = change.Version >= r.Epoch.GetIndex() && !bytes.Equal(change.SessionKey, r.SessionKey)
 	case proposesDrop:
-		stillApplies = hasStayedInSet
+		stillApplies = hasStayedInSync
 	case proposesNewer:
-		stillApplies = hasStayedInSet && replica.CompareCheckpoints(change.Confirmed, r.Confirmed) > 0
+		stillApplies = hasStayedInSync && replica.CompareCheckpoints(change.Confirmed, r.Confirmed) > 0
 	case proposesVerified:
 		stillApplies = endsVerification(change, m)
 	}
@@ -46,7 +46,7 @@ func (e *Edit) decideLate(change *logv1.SetChange) {
 }
 
 // decide applies a proposal, which may be nil. The new version tells the session the result.
-func (e *Edit) decide(change *logv1.SetChange) {
+func (e *Edit) decide(change *logv1.InSyncChange) {
 	if len(change.GetSessionKey()) != keyBytes {
 		return
 	}
@@ -62,7 +62,7 @@ func (e *Edit) decide(change *logv1.SetChange) {
 	case c == nil:
 		return
 	case change.Kind == proposesAdd && c.Mirror.Made && !c.Mirror.InSync:
-		e.joinSet(c)
+		e.markInSync(c)
 	case change.Kind == proposesDrop && c.Mirror.InSync:
 		e.drop(c)
 	case change.Kind == proposesVerified && endsVerification(change, c.Mirror):
@@ -97,8 +97,8 @@ func (e *Edit) open(sessionKey []byte) {
 	}
 }
 
-// joinSet adds a mirror that has caught up.
-func (e *Edit) joinSet(c *logv1.VolumeCopy) {
+// markInSync adds a mirror that has caught up.
+func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	m.InSync = true
 	m.JoinedRevision = e.site.Index
@@ -121,17 +121,17 @@ func (e *Edit) joinSet(c *logv1.VolumeCopy) {
 	}
 }
 
-// drop is leaveSet with an event, unless the mirror is being retired.
+// drop is markOutOfSync with an event, unless the mirror is being retired.
 func (e *Edit) drop(c *logv1.VolumeCopy) {
-	e.leaveSet(c)
+	e.markOutOfSync(c)
 	if !c.Mirror.Retiring {
 		e.addEvent("CopyDropped", c.NodeId, text.CopyDropped)
 	}
 }
 
-// leaveSet takes a mirror out of the set, which ends its verification. A retiring mirror must not be deleted
+// markOutOfSync marks a mirror as out of sync, which ends its verification. A retiring mirror must not be deleted
 // unverified, so its verification waits until it has joined again.
-func (e *Edit) leaveSet(c *logv1.VolumeCopy) {
+func (e *Edit) markOutOfSync(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	unfinished := m.Verification
 

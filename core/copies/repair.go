@@ -8,19 +8,19 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// A repair gives all copies in the set the version of one of them, the source. Each step is a verification of the
+// A repair gives all in-sync copies the version of one of them, the source. Each step is a verification of the
 // extents that differ. A source that is the writer, or equal to it, needs only the last step.
 //
 //  1. The source is compared again, because the guest may have overwritten the differences, and need not restart then.
 //  2. KEEP_MIRROR: the writer gets the source's version. The guest restarts, because its cache may have the old one.
 //  3. KEEP_WRITER: the other mirrors get the writer's version.
 //
-// A source with the condition WRITER_UNREADABLE instead supplies the blocks that the writer can't read, until it joins the set.
+// A source with the condition WRITER_UNREADABLE instead supplies the blocks that the writer can't read, until it is in sync.
 
 func isRepairStep(v *logv1.Verification) bool { return len(v.GetExtents()) > 0 }
 
 // canBeRepaired reports whether a mirror, which may be nil, has differences that a session can resolve.
-func canBeRepaired(m *logv1.Mirror) bool { return staysInSet(m) && len(m.Differences) > 0 }
+func canBeRepaired(m *logv1.Mirror) bool { return staysInSync(m) && len(m.Differences) > 0 }
 
 // Repair orders a repair from the copy on a host, or returns a refusal. g is the group of the volume.
 func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
@@ -44,7 +44,7 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	case fillsUnreadable && isFailing(source), !responds(from):
 		return refusal(text.RepairWithoutSource, v.Name, from.Name)
 	case fillsUnreadable:
-	case from.Id != v.NodeId && !staysInSet(source):
+	case from.Id != v.NodeId && !staysInSync(source):
 		return refusal(text.RepairWithoutSource, v.Name, from.Name)
 	case !hasDifferences:
 		return refusal(text.RepairNeedless, v.Name)
@@ -88,7 +88,7 @@ func (e *Edit) continueRepair(g Group) {
 
 	source := On(v, from).GetMirror()
 	suppliesBlocks := source.GetFillsUnreadable() && source.AbsentSince == 0
-	hasSource := from == v.NodeId || staysInSet(source) || suppliesBlocks
+	hasSource := from == v.NodeId || staysInSync(source) || suppliesBlocks
 	if !hasSource || e.site.whyNotComparable(v) != nil {
 		e.cancelRepair(text.CopiesHaveChanged.With())
 		return

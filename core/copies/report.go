@@ -67,7 +67,7 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport) {
 	}
 }
 
-// raiseConfirmed stores a checkpoint that all copies in the set have had, if it is later than the stored one.
+// raiseConfirmed stores a checkpoint that all in-sync copies have had, if it is later than the stored one.
 func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 	r := e.Volume.Replication
 	if replica.CompareCheckpoints(confirmed, r.Confirmed) <= 0 {
@@ -111,7 +111,7 @@ func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 
 // IsOtherFile reports whether a host has another file of a volume than the copy in the record.
 func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
-	// A host that fails to read the id of a file reports 0. That file may be the last current copy.
+	// A host that fails to read the id of a file reports 0. That file may be the last in-sync copy.
 	// A disk that hangs or is full adds its fault to such a report, and says nothing about the file.
 	lacksData := r.Fault == shrunk || r.Fault == outdated
 	isUnidentified := r.Copy == 0 && r.Error != "" && !lacksData
@@ -121,8 +121,8 @@ func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m, key := c.Mirror, r.Replication.GetKey()
 
-	// The file of the last current copy may return, as with a directory that was not mounted.
-	isLast := m.InSync && !slices.ContainsFunc(InSet(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
+	// The file of the last in-sync copy may return, as with a directory that was not mounted.
+	isLast := m.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
 	hasVanished := r.Absent && m.Made && !isLast
 	isOtherFile := IsOtherFile(c, r) || (!r.Absent && r.Arriving)
 	if hasVanished || isOtherFile {
@@ -160,7 +160,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	// Such a file must not become the writer, and no session may be running that could drop it.
 	switch {
 	case m.InSync && r.Fault == outdated:
-		e.leaveSet(c)
+		e.markOutOfSync(c)
 		e.addEvent("CopyOutdated", c.NodeId, text.CopyOutdated)
 	case m.InSync && r.Fault == shrunk:
 		e.drop(c)

@@ -38,12 +38,12 @@ func TestConfirmedCheckpoint(t *testing.T) {
 			s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{Confirmed: checkpoint(50, 9)}}})
 			s.want("confirmed", s.order(ant).Confirmed, stored)
 		},
-		"comes with a proposal, and is only for the set": func(s *scene) {
+		"comes with a proposal, and is only for the in-sync copies": func(s *scene) {
 			drop := s.proposal(proposesDrop, bee)
 			drop.Confirmed = checkpoint(50, 9)
 			s.propose(drop)
-			s.want("in the set", s.order(cat).Confirmed, checkpoint(50, 9))
-			s.want("outside the set", s.order(bee).Confirmed, nil)
+			s.want("in sync", s.order(cat).Confirmed, checkpoint(50, 9))
+			s.want("out of sync", s.order(bee).Confirmed, nil)
 		},
 	})
 }
@@ -54,15 +54,15 @@ func TestMirrorWithFault(t *testing.T) {
 	}
 
 	runScenes(t, map[string]func(*scene){
-		"an outdated one leaves the set, and stays complete": func(s *scene) {
+		"an outdated one falls out of sync, and stays complete": func(s *scene) {
 			s.report(bee, faulty(outdated))
-			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, cat})
 			s.want("partial", s.mirror(bee).Partial, false)
 			s.wantEvents("CopyFailed bee", "CopyOutdated bee")
 		},
-		"a shrunk one leaves the set, and is partial": func(s *scene) {
+		"a shrunk one falls out of sync, and is partial": func(s *scene) {
 			s.report(bee, faulty(shrunk))
-			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, cat})
 			s.want("partial", s.mirror(bee).Partial, true)
 		},
 		"one whose id can't be read is kept": func(s *scene) {
@@ -79,7 +79,7 @@ func TestMirrorWithFault(t *testing.T) {
 		},
 		"a full one is left to the session": func(s *scene) {
 			s.report(bee, faulty(logv1.FileFault_FILE_FAULT_FULL))
-			s.want("set", InSet(s.volume), []uint64{ant, bee, cat})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, bee, cat})
 		},
 	})
 }
@@ -98,7 +98,7 @@ func TestProposals(t *testing.T) {
 	changeKey := func(s *scene) {
 		s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: key('x')}})
 	}
-	open := func(s *scene, sessionKey byte) *logv1.SetChange {
+	open := func(s *scene, sessionKey byte) *logv1.InSyncChange {
 		change := s.proposal(proposesOpen, 0)
 		change.SessionKey = key(sessionKey)
 		return change
@@ -146,7 +146,7 @@ func TestProposals(t *testing.T) {
 		"an Open drops the mirrors whose hosts don't respond": func(s *scene) {
 			s.nodes[bee].Host.Suspect = true
 			s.propose(open(s, 'n'))
-			s.want("set", InSet(s.volume), []uint64{ant, cat})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, cat})
 			s.wantEvents("CopyDropped bee")
 		},
 		"a mirror keeps the checkpoint at which it left until it joins": func(s *scene) {
@@ -172,7 +172,7 @@ func TestNewerMirror(t *testing.T) {
 	}
 
 	runScenes(t, map[string]func(*scene){
-		"in the set, it makes the writer outdated": func(s *scene) {
+		"in sync, it makes the writer outdated": func(s *scene) {
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
 			s.want("in sync", s.mirror(bee).InSync, true)
@@ -190,7 +190,7 @@ func TestNewerMirror(t *testing.T) {
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
 			s.want("in sync", s.mirror(bee).InSync, false)
 		},
-		"outside the set, it is left behind": func(s *scene) {
+		"out of sync, it is left behind": func(s *scene) {
 			s.mirror(bee).InSync = false
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("record", On(s.volume, bee), nil)
@@ -226,7 +226,7 @@ func TestConditionOfMirror(t *testing.T) {
 	}
 }
 
-// Each drop stalls the guest, so short stays in the set must not restart the time until the replacement.
+// Each drop stalls the guest, so short periods in sync must not restart the time until the replacement.
 func TestMirrorThatIsDroppedAgainAndAgainStaysAbsent(t *testing.T) {
 	s := newScene(t)
 	s.mirror(bee).InSync = false
@@ -290,15 +290,15 @@ func TestRecoveryFromOutdatedWriter(t *testing.T) {
 
 			s.group.IsInUse = false
 			s.enter(func(e *Edit) { e.Volume.Replication.RecoverFrom = ant })
-			s.want("set", InSet(s.volume), []uint64{ant})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant})
 			s.want("confirmed", s.order(ant).Confirmed, nil)
 			s.want("record of the complete copy", On(s.volume, bee), nil)
 			s.want("the partial copy is superseded", s.peer(cat).Superseded, true)
 		},
-		"is refused while a copy is current": func(s *scene) {
+		"is refused while a copy is in sync": func(s *scene) {
 			loseWriter(s, outdated)
 			s.mirror(bee).InSync = true
-			s.want("refusal", refusal(s), "RecoverHasCurrent")
+			s.want("refusal", refusal(s), "RecoverHasInSyncCopy")
 		},
 		"is refused for a shrunk file": func(s *scene) {
 			loseWriter(s, shrunk)
@@ -332,7 +332,7 @@ func TestSearchWithCheckpoints(t *testing.T) {
 			search(s, 0)
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 8))
 		},
-		"only a copy outside the writer's set is superseded": func(s *scene) {
+		"only a copy that the writer's label lacks is superseded": func(s *scene) {
 			search(s, 0)
 			s.want("a member", s.peer(bee).Superseded, false)
 			s.want("another copy", s.peer(cat).Superseded, true)

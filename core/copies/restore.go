@@ -14,13 +14,13 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// The set in a backup may be outdated, so a restored cluster ignores it. The label with the highest epoch as
+// The list of in-sync copies in a backup may be outdated, so a restored cluster ignores it. The label with the highest epoch as
 // writer names all copies that could have been promoted after it. If all of those have reported, none was,
 // and that label's copy has the newest data.
 
 const maxMembers = 8
 
-// StartSearch voids the set of a volume, in a restored cluster.
+// StartSearch voids the list of in-sync copies of a volume, in a restored cluster.
 func (e *Edit) StartSearch() {
 	v := e.Volume
 	v.Replication = &logv1.Replication{Searching: true}
@@ -140,7 +140,7 @@ func hasFoundCompleteCopy(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !f.Label.Partial })
 }
 
-// endSearch makes a found copy the writer, alone in the set. Other copies become its mirrors, unless they may
+// endSearch makes a found copy the writer, and the only in-sync copy. Other copies become its mirrors, unless they may
 // have data that it lacks, or their host has no space left to reserve.
 func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 	v, found := e.Volume, e.Volume.Replication.Found
@@ -213,8 +213,8 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 	case searching:
 	case s.hasUsableWriter(v), v.NodeId == from.Id && !hasOutdatedWriter(v):
 		return refuse(text.RecoverNeedless, v.Node)
-	case slices.ContainsFunc(InSet(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
-		return refuse(text.RecoverHasCurrent)
+	case slices.ContainsFunc(InSyncHosts(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
+		return refuse(text.RecoverHasInSyncCopy)
 	}
 	if !responds(from) {
 		return refuse(text.RecoverFromSilent)
@@ -223,14 +223,14 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 }
 
 func (s Site) hasUsableWriter(v *logv1.ClusterVolume) bool {
-	return slices.Contains(InSet(v), v.NodeId) && responds(s.Node(v.NodeId))
+	return slices.Contains(InSyncHosts(v), v.NodeId) && responds(s.Node(v.NodeId))
 }
 
-// Recover orders the recovery of the volumes of a group that have neither a usable writer nor a current copy on a host.
+// Recover orders the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
 // The error is that of the first one which can't be recovered.
 func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
 	for _, v := range g.Volumes {
-		if slices.Contains(InSet(v), from.Id) || v.NodeId == 0 || s.hasUsableWriter(v) {
+		if slices.Contains(InSyncHosts(v), from.Id) || v.NodeId == 0 || s.hasUsableWriter(v) {
 			continue
 		}
 		if err := s.WhyNotRecoverable(v, from); err != nil {
@@ -264,12 +264,12 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
 }
 
-// recoverFrom continues with a copy that lacks writes: a mirror outside the set, or the writer's outdated file.
+// recoverFrom continues with a copy that lacks writes: an out-of-sync mirror, or the writer's outdated file.
 func (e *Edit) recoverFrom(chosen uint64) {
 	v, r := e.Volume, e.Volume.Replication
 
 	var newer []uint64
-	for _, c := range v.Copies { // any complete copy may have left the set later than the chosen one
+	for _, c := range v.Copies { // any complete copy may have fallen out of sync later than the chosen one
 		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
 		if isComplete && c.NodeId != chosen {
 			newer = append(newer, c.NodeId)

@@ -39,7 +39,7 @@ func restored(labels map[uint64]*logv1.CopyLabel) (Site, *logv1.ClusterVolume) {
 }
 
 func describeCopies(v *logv1.ClusterVolume) string {
-	text := fmt.Sprint("set ", InSet(v))
+	text := fmt.Sprint("in sync ", InSyncHosts(v))
 	for _, c := range v.Copies {
 		text += fmt.Sprint(" mirror ", c.NodeId)
 	}
@@ -47,20 +47,20 @@ func describeCopies(v *logv1.ClusterVolume) string {
 }
 
 func TestRestoreTakesTheNewestWriterOnceItsMembersHaveReported(t *testing.T) {
-	const waits = "set [] mirror 2"
+	const waits = "in sync [] mirror 2"
 	for name, c := range map[string]struct {
 		labels map[uint64]*logv1.CopyLabel
 		want   string
 	}{
-		"nothing has changed":          {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2), 2: label(0, 5)}, "set [1] mirror 2"},
+		"nothing has changed":          {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2), 2: label(0, 5)}, "in sync [1] mirror 2"},
 		"the mirror may have written":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2)}, waits},
-		"a later mirror has no space":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 4), 4: label(0, 5)}, "set [1]"},
-		"the writer was alone":         {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1)}, "set [1]"},
-		"the mirror was promoted":      {map[uint64]*logv1.CopyLabel{2: label(9, 9, 2)}, "set [2]"},
+		"a later mirror has no space":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 4), 4: label(0, 5)}, "in sync [1]"},
+		"the writer was alone":         {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1)}, "in sync [1]"},
+		"the mirror was promoted":      {map[uint64]*logv1.CopyLabel{2: label(9, 9, 2)}, "in sync [2]"},
 		"only the mirror reports":      {map[uint64]*logv1.CopyLabel{2: label(0, 5)}, waits},
-		"a later copy is the writer":   {map[uint64]*logv1.CopyLabel{1: label(5, 9, 1, 2), 3: label(9, 9, 3, 1)}, "set [3] mirror 1"},
+		"a later copy is the writer":   {map[uint64]*logv1.CopyLabel{1: label(5, 9, 1, 2), 3: label(9, 9, 3, 1)}, "in sync [3] mirror 1"},
 		"that copy has not reported":   {map[uint64]*logv1.CopyLabel{1: label(5, 9, 1, 2), 2: label(0, 9)}, waits},
-		"a recovery has left a writer": {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1), 2: label(9, 9, 2)}, "set [2]"},
+		"a recovery has left a writer": {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1), 2: label(9, 9, 2)}, "in sync [2]"},
 	} {
 		if _, v := restored(c.labels); describeCopies(v) != c.want {
 			t.Errorf("%s: got %s, want %s", name, describeCopies(v), c.want)
@@ -79,7 +79,7 @@ func TestRecoveryAfterRestoreRefusesPartialCopy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if edits[0].continueRecovery(false); describeCopies(edits[0].Volume) != "set [2]" {
+	if edits[0].continueRecovery(false); describeCopies(edits[0].Volume) != "in sync [2]" {
 		t.Errorf("got %s", describeCopies(edits[0].Volume))
 	}
 }
@@ -128,7 +128,7 @@ func TestRestoreFollowsLabelThatLosesMember(t *testing.T) {
 	s, v := restored(map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2)})
 	e := s.Edit(v)
 	e.Observe(1, &logv1.VolumeReport{Copy: 1, SizeMib: 1, Replication: &logv1.ReplicationReport{Label: label(5, 5, 1)}}, 0)
-	if e.continueSearch(); describeCopies(e.Volume) != "set [1]" {
+	if e.continueSearch(); describeCopies(e.Volume) != "in sync [1]" {
 		t.Errorf("the volume still waits for a copy that the writer has dropped: %s", describeCopies(e.Volume))
 	}
 }

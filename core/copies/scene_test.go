@@ -19,7 +19,7 @@ const (
 	cat
 )
 
-// scene is a volume of 1 MiB whose session runs on ant. Its mirrors on bee and cat are in the set.
+// scene is a volume of 1 MiB whose session runs on ant. Its mirrors on bee and cat are in sync.
 type scene struct {
 	t     *testing.T
 	site  Site
@@ -118,12 +118,12 @@ func (s *scene) reportSession(r *logv1.ReplicationReport) {
 }
 
 // proposal returns a proposal of the present session, with the present version.
-func (s *scene) proposal(kind logv1.SetChangeKind, node uint64) *logv1.SetChange {
-	return &logv1.SetChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Id: &logv1.CopyID{NodeId: node}}
+func (s *scene) proposal(kind logv1.InSyncChangeKind, node uint64) *logv1.InSyncChange {
+	return &logv1.InSyncChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Id: &logv1.CopyID{NodeId: node}}
 }
 
 // propose applies a proposal, from an inventory that is as old as its version.
-func (s *scene) propose(change *logv1.SetChange) {
+func (s *scene) propose(change *logv1.InSyncChange) {
 	r := &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Change: change}}
 	s.enter(func(e *Edit) { e.Observe(s.volume.NodeId, r, change.Version) })
 }

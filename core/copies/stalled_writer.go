@@ -22,9 +22,9 @@ func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
 	if !hasStalledWriter(v) {
 		return Startable(v)
 	}
-	better := slices.DeleteFunc(InSet(v), func(id uint64) bool { return !s.canRelieve(v, id) })
+	better := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !s.canRelieve(v, id) })
 	if len(better) == 0 {
-		return InSet(v)
+		return InSyncHosts(v)
 	}
 	return better
 }

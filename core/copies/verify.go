@@ -16,8 +16,8 @@ const (
 	keepMirror = logv1.Resolution_RESOLUTION_KEEP_MIRROR
 )
 
-// staysInSet reports whether a mirror, which may be nil, is in the set and not being retired.
-func staysInSet(m *logv1.Mirror) bool { return m.GetInSync() && !m.Retiring }
+// staysInSync reports whether a mirror, which may be nil, is in sync and not being retired.
+func staysInSync(m *logv1.Mirror) bool { return m.GetInSync() && !m.Retiring }
 
 // DifferingKiB returns the size of the regions in which a mirror differs from the writer, rounded up.
 func DifferingKiB(m *logv1.Mirror) uint64 {
@@ -47,7 +47,7 @@ func (s Site) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 	return nil
 }
 
-// Verify orders the comparison of each mirror in the set with the writer, or returns a refusal.
+// Verify orders the comparison of each in-sync mirror with the writer, or returns a refusal.
 func (e *Edit) Verify() *logv1.Error {
 	v := e.Volume
 	if err := e.site.whyNotComparable(v); err != nil {
@@ -60,7 +60,7 @@ func (e *Edit) Verify() *logv1.Error {
 	hasMirror := false
 	for _, c := range v.Copies {
 		m := c.Mirror
-		if !staysInSet(m) {
+		if !staysInSync(m) {
 			continue
 		}
 		hasMirror = true
@@ -92,7 +92,7 @@ func clearVerification(m *logv1.Mirror) {
 }
 
 // endsVerification reports whether a proposal has the result of the present verification of a mirror, which may be nil.
-func endsVerification(change *logv1.SetChange, m *logv1.Mirror) bool {
+func endsVerification(change *logv1.InSyncChange, m *logv1.Mirror) bool {
 	return m.GetVerification() != nil && m.Verification.Id == change.Verification
 }
 
@@ -140,7 +140,7 @@ func (e *Edit) noteCompared(m *logv1.Mirror) {
 // isVerificationDue reports whether the periodic verification of a mirror, which may be nil, is due.
 func (s Site) isVerificationDue(m *logv1.Mirror) bool {
 	interval := uint64(s.Settings.GetVerifyIntervalMs()) * 1e6
-	return interval != 0 && staysInSet(m) && m.Verification == nil && s.Now >= m.VerifiedAt+interval
+	return interval != 0 && staysInSync(m) && m.Verification == nil && s.Now >= m.VerifiedAt+interval
 }
 
 // startDueVerifications begins the periodic verifications on the hosts that have no other work for copies.
@@ -168,7 +168,7 @@ func (e *Edit) startDueVerifications() {
 // verifyBeforeRetiring compares a retiring mirror once more, because it may have the only good version of a region.
 // The writer is told to drop the mirror only afterwards.
 func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
-	if !m.Retiring && !m.InSync { // see leaveSet
+	if !m.Retiring && !m.InSync { // see markOutOfSync
 		clearVerification(m)
 	}
 	if m.Retiring && m.InSync && m.Verification == nil && !mutant.On("RetiredUnverified") {

@@ -21,7 +21,7 @@ func TestRequestedVerification(t *testing.T) {
 			s.finishVerification(cat, block(3))
 			s.wantEvents("CopyDiffers cat")
 			s.want("differences in the order", s.peer(cat).Differences, []*logv1.Extent{block(3)})
-			s.want("set", InSet(s.volume), []uint64{ant, bee, cat})
+			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, bee, cat})
 		},
 		"replaces the earlier differences": func(s *scene) {
 			s.mirror(bee).Differences = []*logv1.Extent{block(1)}
@@ -39,12 +39,12 @@ func TestRequestedVerification(t *testing.T) {
 			s.propose(s.proposal(proposesVerified, bee))
 			s.want("is under way", s.peer(bee).Verification != nil, true)
 		},
-		"ends when the mirror leaves the set": func(s *scene) {
+		"ends when the mirror falls out of sync": func(s *scene) {
 			s.verify()
 			s.propose(s.proposal(proposesDrop, bee))
 			s.want("verification", s.peer(bee).Verification, nil)
 		},
-		"needs a mirror in the set": func(s *scene) {
+		"needs an in-sync mirror": func(s *scene) {
 			s.mirror(bee).InSync = false
 			s.mirror(cat).InSync = false
 			s.want("refusal", s.verify(), "VerifyWithoutCopies")

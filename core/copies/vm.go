@@ -16,7 +16,7 @@ func Survives(vm *logv1.VM) bool {
 	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
-// IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay outside the set.
+// IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay out of sync.
 // A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !record.HasFinished(vm) &&
@@ -115,9 +115,9 @@ func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 			return nil
 		}
 		if i == 0 {
-			nodes = InSet(v)
+			nodes = InSyncHosts(v)
 		}
-		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSet(v), id) })
+		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSyncHosts(v), id) })
 	}
 	slices.Sort(nodes)
 	return nodes
@@ -133,9 +133,9 @@ func (s Site) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// HasCopiesOn reports whether a host is in the set of each replicated volume of a VM.
+// HasCopiesOn reports whether a host has an in-sync copy of each replicated volume of a VM.
 func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
-	return !slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSet(v), node) })
+	return !slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSyncHosts(v), node) })
 }
 
 // AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
@@ -176,7 +176,7 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		hosts := Startable(v)
 		if hasStalledWriter(v) { // see MustAbandon
-			hosts = InSet(v)
+			hosts = InSyncHosts(v)
 		}
 		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
 		return v.Replication.RecoverFrom != 0 || !staysWithDisks && len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
@@ -228,7 +228,7 @@ func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	volumes := s.VolumesOf(vm)
 	for _, v := range volumes {
-		if host := s.Node(Anchor(vm)); host != nil && len(InSet(v)) > 0 && !slices.Contains(InSet(v), host.Id) && !vm.Deleting {
+		if host := s.Node(Anchor(vm)); host != nil && len(InSyncHosts(v)) > 0 && !slices.Contains(InSyncHosts(v), host.Id) && !vm.Deleting {
 			return "; " + s.whyNotBack(v, host)
 		}
 	}
@@ -257,7 +257,7 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	if s.areScattered(vm, volumes) {
 		return "; " + text.CopiesScattered.With(vm.Placement.Node)
 	}
-	return "; " + text.CopiesNotCurrent.With() + s.describeRepair(volumes)
+	return "; " + text.CopiesNotInSync.With() + s.describeRepair(volumes)
 }
 
 // DescribeFaults returns a clause for each copy of a VM's data that differs, has gone back in time or makes no progress.
@@ -293,20 +293,20 @@ func (s Site) DescribeFaults(vm *logv1.VM) string {
 
 // describeOutdatedWriter returns what a user can do about a writer that has gone back in time, or "" if another copy takes over.
 func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
-	current := InSet(v)
+	inSync := InSyncHosts(v)
 	switch {
-	case len(current) == 0:
+	case len(inSync) == 0:
 		return text.OnlyOutdatedCopy.With(v.Name, v.Node)
-	case slices.ContainsFunc(current, func(id uint64) bool { return responds(s.Node(id)) }):
+	case slices.ContainsFunc(inSync, func(id uint64) bool { return responds(s.Node(id)) }):
 		return ""
 	}
-	return text.CurrentCopyIsSilent.With(v.Name, v.Node, s.Node(current[0]).GetName())
+	return text.InSyncCopyIsSilent.With(v.Name, v.Node, s.Node(inSync[0]).GetName())
 }
 
-// areScattered reports whether the current copies of a VM on a silent host are on different responding hosts.
+// areScattered reports whether the in-sync copies of a VM on a silent host are on different responding hosts.
 func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 	for _, v := range volumes {
-		hosts := slices.DeleteFunc(InSet(v), func(id uint64) bool { return !responds(s.Node(id)) })
+		hosts := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !responds(s.Node(id)) })
 		if len(hosts) == 0 || slices.ContainsFunc(hosts, func(id uint64) bool { return s.HasCopiesOn(vm, id) }) {
 			return false
 		}
@@ -314,9 +314,9 @@ func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 	return !responds(s.Node(vm.Placement.NodeId))
 }
 
-// describeRepair returns how the first volume that has a usable writer and lacks a current copy gets one, or "".
+// describeRepair returns how the first volume that has a usable writer and lacks an in-sync copy gets one, or "".
 func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
-	i := slices.IndexFunc(volumes, func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSet(v)) < Wanted(v) })
+	i := slices.IndexFunc(volumes, func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSyncHosts(v)) < Wanted(v) })
 	if i < 0 {
 		return ""
 	}
@@ -356,10 +356,10 @@ func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
 	return text.CopiesKeepItSafe.With(hosts)
 }
 
-// describeShortage names the first volume that has fewer current copies than it should, or returns "".
+// describeShortage names the first volume that has fewer in-sync copies than it should, or returns "".
 func describeShortage(volumes []*logv1.ClusterVolume) string {
 	for _, v := range volumes {
-		if has := len(InSet(v)); has < Wanted(v) {
+		if has := len(InSyncHosts(v)); has < Wanted(v) {
 			return "; " + text.CopiesTooFew.With(v.Name, has, Wanted(v))
 		}
 	}
@@ -376,7 +376,7 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 	return nil
 }
 
-// whyNotBack describes the wait for a current copy of a volume on the result of Anchor.
+// whyNotBack describes the wait for an in-sync copy of a volume on the result of Anchor.
 func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
 	switch {
 	case On(v, host.Id) == nil && hasOtherFile(v, host):

@@ -11,8 +11,8 @@ import (
 // Wanted returns the number of copies that a volume should have, including the writer's.
 func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopies(), 1)) }
 
-// InSet returns the hosts whose copies are current, the writer's first. A writer whose file is lost is left out.
-func InSet(v *logv1.ClusterVolume) (nodes []uint64) {
+// InSyncHosts returns the hosts whose copies are in sync, the writer's first. A writer whose file is lost is left out.
+func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
 	if v.GetNodeId() == 0 || v.Replication.GetSearching() {
 		return nil
 	}
@@ -28,9 +28,9 @@ func InSet(v *logv1.ClusterVolume) (nodes []uint64) {
 }
 
 // Startable returns the hosts on which a VM can start with a replicated volume. A failed writer is left out
-// if another copy is current.
+// if another copy is in sync.
 func Startable(v *logv1.ClusterVolume) []uint64 {
-	nodes := InSet(v)
+	nodes := InSyncHosts(v)
 	if len(nodes) > 1 && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED {
 		return nodes[1:]
 	}
@@ -123,9 +123,9 @@ func (e *Edit) GiveUp(uid string) {
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()}
 }
 
-// IsLost reports whether a volume has no current copy left. After a restore, all hosts must have reported for that.
+// IsLost reports whether a volume has no in-sync copy left. After a restore, all hosts must have reported for that.
 func (s Site) IsLost(v *logv1.ClusterVolume) bool {
-	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSet(v)) == 0 &&
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSyncHosts(v)) == 0 &&
 		(!v.Replication.GetSearching() || s.HasAllReports() && !hasFoundCompleteCopy(v))
 }
 
@@ -167,7 +167,7 @@ func (e *Edit) Promote(node uint64) {
 	e.addEvent("CopyPromoted", node, text.CopyPromoted)
 }
 
-// remove orders a host to delete its mirror, which leaves the set.
+// remove orders a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
 	c.Mirror, c.Removing, c.OrderRevision = nil, true, e.site.Index
 	e.Reorder()
@@ -217,7 +217,7 @@ func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	switch {
 	case isRestoring: // the snapshot replaces all data, so there is nothing to verify
 		p.Retiring = true
-	case m.Verification != nil: // a retiring mirror stays in the set until it is verified
+	case m.Verification != nil: // a retiring mirror stays in sync until it is verified
 		p.Verification = m.Verification
 	default:
 		p.Retiring = m.Retiring

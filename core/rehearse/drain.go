@@ -38,7 +38,7 @@ func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 				continue
 			}
 			hosts := slices.DeleteFunc(hostsOf(r.state.Volume(was.Name)), func(id uint64) bool { return r.state.Node(id).GetDrain() != nil })
-			added := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return slices.Contains(copies.InSet(was), id) })
+			added := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return slices.Contains(copies.InSyncHosts(was), id) })
 			c := Copy{Volume: was.Name, From: n.Name, Leaves: len(hosts) >= copies.Wanted(was)}
 			if i := named[was.Name]; i < len(added) && c.Leaves {
 				c.To, named[was.Name] = r.state.Node(added[i]).GetName(), i+1

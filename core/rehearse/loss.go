@@ -30,14 +30,14 @@ type Reason string
 
 // The reasons. Their values are part of the public API.
 const (
-	OneCopy       Reason = "OneCopy"
-	NoCurrentCopy Reason = "NoCurrentCopy"
-	Policy        Reason = "Policy"  // on_host_loss is wait
-	NoLease       Reason = "NoLease" // no lease ends the VM on its host
-	NoImage       Reason = "NoImage"
-	NoQuorum      Reason = "NoQuorum"
-	Restored      Reason = "Restored" // the cluster waits for the leases from before a restore
-	NoHostFits    Reason = "NoHostFits"
+	OneCopy      Reason = "OneCopy"
+	NoInSyncCopy Reason = "NoInSyncCopy"
+	Policy       Reason = "Policy"  // on_host_loss is wait
+	NoLease      Reason = "NoLease" // no lease ends the VM on its host
+	NoImage      Reason = "NoImage"
+	NoQuorum     Reason = "NoQuorum"
+	Restored     Reason = "Restored" // the cluster waits for the leases from before a restore
+	NoHostFits   Reason = "NoHostFits"
 )
 
 // VM is the forecast for one VM.
@@ -66,7 +66,7 @@ type Loss struct {
 	// Critical has the names of the servers whose loss would then end the quorum.
 	Critical  []string
 	Addresses []Address
-	// Unavailable and Degraded have the names of the volumes that lose all their current copies, or some.
+	// Unavailable and Degraded have the names of the volumes that lose all their in-sync copies, or some.
 	Unavailable, Degraded []string
 
 	before, after *cluster.State
@@ -255,7 +255,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 }
 
 func (l *Loss) isUnavailable(h *logv1.VolumeHold) bool {
-	nodes := copies.InSet(l.before.VolumeByUID(h.Uid))
+	nodes := copies.InSyncHosts(l.before.VolumeByUID(h.Uid))
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, l.remains)
 }
 
@@ -268,7 +268,7 @@ func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 	case len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 || len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
 		return OneCopy
 	}
-	return NoCurrentCopy
+	return NoInSyncCopy
 }
 
 // HasOnlyDirectory reports whether the only data of a VM is the directory of a process, which can't have copies.
@@ -315,7 +315,7 @@ func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVol
 
 func (l *Loss) followVolumes() {
 	for _, v := range volumesOn(l.before, l.Nodes...) {
-		switch nodes := copies.InSet(v); {
+		switch nodes := copies.InSyncHosts(v); {
 		case !slices.ContainsFunc(nodes, func(id uint64) bool { return l.isLost[id] }):
 		case slices.ContainsFunc(nodes, l.remains):
 			l.Degraded = append(l.Degraded, v.Name)

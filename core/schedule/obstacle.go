@@ -127,7 +127,7 @@ func (o Obstacle) Text() string {
 		return text.HostSharesOther.With(have, o.Want)
 	case Elsewhere:
 		if o.Have == "" {
-			return text.NoCurrentCopy.With(o.Want)
+			return text.NoInSyncCopy.With(o.Want)
 		}
 		return text.LocalElsewhere.With(o.Want, o.Have)
 	case Ports:

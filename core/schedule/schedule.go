@@ -182,7 +182,7 @@ type Need struct {
 type Local struct {
 	Host        uint64
 	What, Where string // names of the data and the host, for messages
-	// Copies are the other hosts with a current copy, followed by zeros.
+	// Copies are the other hosts with an in-sync copy, followed by zeros.
 	Copies [5]uint64
 }
 

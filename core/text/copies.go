@@ -49,13 +49,13 @@ var (
 	CopiesAwaitLongLease = define("CopiesAwaitLongLease",
 		"%[1]s has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off %[2]s'", "")
 	CopiesScattered = define("CopiesScattered",
-		"each disk has a current copy, but no host has them all; 'blixard cluster remove %[1]s --lost' collects them on one host", "")
-	CopiesTooFew      = define("CopiesTooFew", "%[1]s has %[2]s current copies, and should have %[3]s", "")
+		"each disk has an in-sync copy, but no host has them all; 'blixard cluster remove %[1]s --lost' collects them on one host", "")
+	CopiesTooFew      = define("CopiesTooFew", "%[1]s has %[2]s in-sync copies, and should have %[3]s", "")
 	CopiesCatchUp     = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
 	CopiesKeepItSafe  = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
 	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
 	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
-	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
+	CopiesNotInSync   = define("CopiesNotInSync", "it would not survive the loss of its host, because no other host has an in-sync copy of all its data", "")
 	CopyBack          = define("CopyBack",
 		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
 	CopyBackBlocked = define("CopyBackBlocked",
@@ -64,8 +64,8 @@ var (
 		"the VM stays on %[2]s, and %[1]s is copied back there when you have freed %[3]s MiB of disk", "")
 	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
 	IsOnLeftHost     = define("IsOnLeftHost", "is on the host that the VM has left", "")
-	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with a current copy of its disks", "")
-	NoCurrentCopy    = define("NoCurrentCopy", "has no current copy of %[1]s", "")
+	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with an in-sync copy of its disks", "")
+	NoInSyncCopy     = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
 	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
 	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
@@ -75,8 +75,8 @@ var (
 
 	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
 
-	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
-	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s",
+	RecoverFromSilent    = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
+	RecoverHasInSyncCopy = define("RecoverHasInSyncCopy", "%[1]s has an in-sync copy, so nothing has to be given up for the one on %[2]s",
 		"'blixard vm explain' shows if another disk of its VM needs a recovery")
 	RecoverNeedless = define("RecoverNeedless", "the writer of %[1]s is on %[3]s, so the copy on %[2]s is not needed", "see 'blixard volume get %[1]s'")
 	RecoverPartial  = define("RecoverPartial", "the copy of %[1]s on %[2]s is only partly caught up, so its file system may be damaged",
@@ -103,11 +103,11 @@ var (
 		"the copy of %[1]s on %[2]s is too slow to catch up, and is replaced after %[3]s if another host fits", "")
 	CopyUnreachable = define("CopyUnreachable",
 		"the copy of %[1]s on %[2]s does not answer the writer on %[3]s, and is replaced after %[4]s if another host fits", "")
-	CurrentCopyIsSilent = define("CurrentCopyIsSilent",
-		"the copy of %[1]s on %[2]s has gone back in time, and only %[3]s has a current copy, so the VM waits for that host; "+
+	InSyncCopyIsSilent = define("InSyncCopyIsSilent",
+		"the copy of %[1]s on %[2]s has gone back in time, and only %[3]s has an in-sync copy, so the VM waits for that host; "+
 			"if it never returns, 'blixard volume recover %[1]s --from %[2]s' continues without the newer writes", "")
 	OnlyOutdatedCopy = define("OnlyOutdatedCopy",
-		"the copy of %[1]s on %[2]s has gone back in time, and no current copy is left; "+
+		"the copy of %[1]s on %[2]s has gone back in time, and no in-sync copy is left; "+
 			"'blixard volume recover %[1]s --from %[2]s' continues with it, and loses the newer writes", "")
 	RecoverUnreadable = define("RecoverUnreadable", "the writer of %[1]s is on %[3]s, and needs only its unreadable blocks from %[2]s",
 		"'blixard volume repair %[1]s --from %[2]s' accepts the version of those blocks on %[2]s, which may be outdated")
@@ -133,15 +133,15 @@ var (
 
 	RepairCancelled       = define("RepairCancelled", "the repair of %[1]s from %[2]s is cancelled, because %[3]s", "")
 	RepairDuringMigration = define("RepairDuringMigration", "the VM that writes %[1]s is moving to another host", "try again when the move has ended")
-	RepairNeedless        = define("RepairNeedless", "no current copy of %[1]s is known to differ", "'blixard volume verify %[1]s' compares the copies")
+	RepairNeedless        = define("RepairNeedless", "no in-sync copy of %[1]s is known to differ", "'blixard volume verify %[1]s' compares the copies")
 	RepairUnderWay        = define("RepairUnderWay", "%[1]s is being repaired from %[2]s", "'blixard volume get %[1]s' shows the progress")
 	RepairWhilePaused     = define("RepairWhilePaused", "the VM that writes %[1]s is paused, and can't restart", "resume or stop that VM")
 	RepairWhileRead       = define("RepairWhileRead", "a VM reads %[1]s", "stop the VMs that 'blixard volume get %[1]s' lists")
-	RepairWithoutSource   = define("RepairWithoutSource", "%[2]s has no current copy of %[1]s, or does not respond",
+	RepairWithoutSource   = define("RepairWithoutSource", "%[2]s has no in-sync copy of %[1]s, or does not respond",
 		"'blixard volume get %[1]s' lists the copies")
 	RestartsForRepair = define("RestartsForRepair", "the VM restarts, because a repair changes data of %[1]s that the guest may have read", "")
 
 	VerifyDuringRestore = define("VerifyDuringRestore", "a snapshot is replacing the content of %[1]s", "try again when its copies have caught up")
-	VerifyWithoutCopies = define("VerifyWithoutCopies", "%[1]s has no second current copy to compare", "'blixard volume get %[1]s' lists the copies")
+	VerifyWithoutCopies = define("VerifyWithoutCopies", "%[1]s has no second in-sync copy to compare", "'blixard volume get %[1]s' lists the copies")
 	VerifyWithoutWriter = define("VerifyWithoutWriter", "%[1]s has no usable writer", "'blixard volume get %[1]s' shows the reason")
 )

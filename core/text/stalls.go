@@ -8,7 +8,7 @@ var (
 	NodeDiskResponds = define("NodeDiskResponds", "the disk of the host responds again", "")
 
 	WaitsForHungDisk = define("WaitsForHungDisk",
-		"%[1]s waits for the disk of %[2]s, because no host with a current copy can take over now", "")
+		"%[1]s waits for the disk of %[2]s, because no host with an in-sync copy can take over now", "")
 	WaitsForSpace = define("WaitsForSpace",
-		"%[1]s waits for free space on %[2]s, because the VM moves only to a host with a current copy and free space", "")
+		"%[1]s waits for free space on %[2]s, because the VM moves only to a host with an in-sync copy and free space", "")
 )

@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} hosts are lost"
-          description: "Their VMs start on other hosts, except those whose data has no current copy elsewhere. 'blixard node list' and 'blixard vm list' show the details."
+          description: "Their VMs start on other hosts, except those whose data has no in-sync copy elsewhere. 'blixard node list' and 'blixard vm list' show the details."
       - alert: BlixardHostWithoutLease
         expr: blixard_host_lease_granted == 0
         for: 2m
@@ -120,7 +120,7 @@ groups:
         for: 30m # a copy is replaced after 10 minutes of absence
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.volume }} lacks {{ $value }} current copies"
+          summary: "{{ $labels.volume }} lacks {{ $value }} in-sync copies"
           description: "'blixard volume get {{ $labels.volume }}' shows each copy, and the progress of those that are catching up."
       - alert: BlixardVMAtRisk
         expr: max by (vm) (blixard_vm_at_risk{reason!="Waits"}) > 0

@@ -41,7 +41,7 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 		}
 	}
 	for _, c := range out.Copies {
-		c.Current = c.Current && !r.Searching // the set of a backup may be outdated
+		c.InSync = c.InSync && !r.Searching // the list of in-sync copies in a backup may be outdated
 	}
 	return out
 }
@@ -61,27 +61,27 @@ func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 }
 
 func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCopy {
-	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, Current: v.Status.GetMade(), Obstacle: faultObstacle(v.Status.GetFault())}
+	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, InSync: v.Status.GetMade(), Obstacle: faultObstacle(v.Status.GetFault())}
 	switch phase := v.Status.GetPhase(); {
 	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-		out.State, out.Message, out.Current = copyFailed, text.Sentence(v.Status.Message), false
+		out.State, out.Message, out.InSync = copyFailed, text.Sentence(v.Status.Message), false
 	case isAbsent(view.Node(v.NodeId)):
 		out.State = copyAbsent
 	case v.Deleting:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case phase == logv1.VolumePhase_VOLUME_PHASE_FAILED:
 		out.State, out.Message = copyFailed, text.Sentence(v.Status.Message)
-	case !out.Current:
+	case !out.InSync:
 		out.State = copyCreating
 	}
-	if out.Current {
+	if out.InSync {
 		out.Percent = 100
 	}
 	return out
 }
 
 func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy) *blixardv1.VolumeCopy {
-	out := &blixardv1.VolumeCopy{Node: host.GetName(), State: copyCatchingUp, Current: m.InSync, Percent: m.Percent, Partial: m.Partial && !m.InSync}
+	out := &blixardv1.VolumeCopy{Node: host.GetName(), State: copyCatchingUp, InSync: m.InSync, Percent: m.Percent, Partial: m.Partial && !m.InSync}
 	out.Obstacle = mirrorObstacle(m)
 	out.VerifyTime = m.VerifyTime
 	out.Differences = Each(m.Differences, volumeRegion)
@@ -101,10 +101,10 @@ func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy)
 		out.State = copyReady
 	case !m.Made:
 		out.State = copyCreating
-	case writer.State == copyAbsent || writer.State == copyFailed && !writer.Current:
+	case writer.State == copyAbsent || writer.State == copyFailed && !writer.InSync:
 		out.State = blixardv1.CopyState_COPY_STATE_OUTDATED
 	}
-	if out.Current {
+	if out.InSync {
 		out.Percent = 100
 	}
 	return out
@@ -186,7 +186,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	return out
 }
 
-// IsCopying reports whether a copy of a volume will become current without another change.
+// IsCopying reports whether a copy of a volume will catch up without another change.
 func IsCopying(r *blixardv1.Replication) bool {
 	return hasPendingCopy(r) && r.Copies[0].State == copyReady
 }

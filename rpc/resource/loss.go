@@ -17,14 +17,14 @@ import (
 const maxExplained = 32
 
 var lossMessages = map[rehearse.Reason]string{
-	rehearse.OneCopy:       "the disks have one copy",
-	rehearse.NoCurrentCopy: "no remaining host has a current copy of the disks",
-	rehearse.Policy:        "on_host_loss is wait",
-	rehearse.NoLease:       "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
-	rehearse.NoImage:       "no remaining node has the image yet",
-	rehearse.NoQuorum:      "the servers have no quorum",
-	rehearse.Restored:      "the restored cluster waits for the end of its old leases",
-	rehearse.NoHostFits:    "no remaining host fits",
+	rehearse.OneCopy:      "the disks have one copy",
+	rehearse.NoInSyncCopy: "no remaining host has an in-sync copy of the disks",
+	rehearse.Policy:       "on_host_loss is wait",
+	rehearse.NoLease:      "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
+	rehearse.NoImage:      "no remaining node has the image yet",
+	rehearse.NoQuorum:     "the servers have no quorum",
+	rehearse.Restored:     "the restored cluster waits for the end of its old leases",
+	rehearse.NoHostFits:   "no remaining host fits",
 }
 
 // Loss converts the forecast for a loss. absent has the names of the other nodes that do not respond.

@@ -10,7 +10,7 @@ import (
 )
 
 // ReportVolumes reports that a host has carried out its orders, except for the volumes that only a start creates.
-// The host's sessions open, drop retiring copies, and bring the others to percent. At 100, they are added to the set.
+// The host's sessions open, drop retiring copies, and bring the others to percent. At 100, they are in sync.
 // A verification also ends at 100. It finds the extents in World.Rot, unless it repairs them.
 func (w *World) ReportVolumes(id uint64, percent uint32) {
 	w.Lock()
@@ -39,7 +39,7 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 }
 
 func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOrder, percent uint32) {
-	change := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: r.Key}
+	change := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: r.Key}
 	if !slices.Equal(o.SessionKey, r.Key) {
 		r.Change = change
 		return
@@ -47,12 +47,12 @@ func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOr
 	for _, p := range o.Peers {
 		switch {
 		case p.Verification != nil && w.IsDropping.Load():
-			r.Change = &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: r.Key, Id: p.Id}
+			r.Change = &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: r.Key, Id: p.Id}
 		case p.Verification != nil && w.HoldsVerifications.Load():
 			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: 42})
 		case p.Verification != nil && percent == 100:
-			r.Change = &logv1.SetChange{
-				Kind: logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED, Version: o.Version, SessionKey: r.Key, Id: p.Id, Verification: p.Verification.Id,
+			r.Change = &logv1.InSyncChange{
+				Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED, Version: o.Version, SessionKey: r.Key, Id: p.Id, Verification: p.Verification.Id,
 			}
 			if p.Verification.Resolution != logv1.Resolution_RESOLUTION_UNSPECIFIED {
 				w.Rot = nil
@@ -62,10 +62,10 @@ func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOr
 		case p.Verification != nil:
 			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
 		case p.InSync && p.Retiring:
-			r.Change, change.Kind, change.Id = change, logv1.SetChangeKind_SET_CHANGE_KIND_DROP, p.Id
+			r.Change, change.Kind, change.Id = change, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, p.Id
 		case p.InSync || p.Retiring:
 		case percent == 100:
-			r.Change, change.Kind, change.Id = change, logv1.SetChangeKind_SET_CHANGE_KIND_ADD, p.Id
+			r.Change, change.Kind, change.Id = change, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, p.Id
 		default:
 			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
 		}

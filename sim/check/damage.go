@@ -15,7 +15,7 @@ import (
 
 // damageChecker checks that a disk that misbehaves does not destroy a good copy:
 //   - A cold sector, which no guest writes, is overwritten with another value only after its value was saved.
-//   - A copy that has gone back in time does not open beside a clearly newer one in the set. The newer copy is neither
+//   - A copy that has gone back in time does not open beside a clearly newer in-sync copy. The newer copy is neither
 //     overwritten nor deleted, until a user recovers the volume or the cluster is restored.
 //   - An unreadable sector ends no session.
 //
@@ -37,9 +37,9 @@ type volumeHistory struct {
 
 // copyHistory is what has happened to one file.
 type copyHistory struct {
-	// rounds has the times of the rounds in which the copy was intact, and in the set.
+	// rounds has the times of the rounds in which the copy was intact, and in sync.
 	rounds []int64
-	// completeAt is when the copy was first seen intact, and in the set; 0: not yet, or it has shrunk since.
+	// completeAt is when the copy was first seen intact, and in sync; 0: not yet, or it has shrunk since.
 	completeAt int64
 	// wentBackAt is when the last rollback has ended the block servers.
 	wentBackAt int64
@@ -71,7 +71,7 @@ const (
 	roundGap = 1500 * time.Millisecond
 	// clearRounds is the number of rounds that make a copy clearly newer. The loss of fewer looks like a power cut (docs/spec/promises.md).
 	clearRounds = 4
-	// noticeRounds is the number of rounds for which a damaged copy may stay in the set.
+	// noticeRounds is the number of rounds for which a damaged copy may stay in sync.
 	noticeRounds = 3
 )
 
@@ -270,18 +270,18 @@ func (ck *damageChecker) hasDamagedDisk(g *world.Guest) bool {
 	})
 }
 
-// setOf returns the histories of the copies in the set, or nil if the cluster has replaced the session of a writer.
-func (ck *damageChecker) setOf(w *env, name, uid string, writer *blocks.Copy) (set []*copyHistory) {
+// inSyncHistories returns the histories of the in-sync copies, or nil if the cluster has replaced the session of a writer.
+func (ck *damageChecker) inSyncHistories(w *env, name, uid string, writer *blocks.Copy) (histories []*copyHistory) {
 	v := w.Newest.Volumes[name]
 	if v.GetUid() != uid || replica.CompareEpochs(writer.Label.Session, v.Replication.GetEpoch()) != 0 {
 		return nil
 	}
-	for _, id := range currentCopies(v) {
+	for _, id := range inSyncCopies(v) {
 		if c := w.fileOf(v, id); c != nil {
-			set = append(set, ck.historyOf(c))
+			histories = append(histories, ck.historyOf(c))
 		}
 	}
-	return set
+	return histories
 }
 
 // onAcknowledgement counts a round.
@@ -293,7 +293,7 @@ func (ck *damageChecker) onAcknowledgement(w *env, e mirrors.Acknowledged) {
 	}
 	volume.lastRoundAt = w.Now
 
-	for _, h := range ck.setOf(w, e.Name, e.UID, e.Writer) {
+	for _, h := range ck.inSyncHistories(w, e.Name, e.UID, e.Writer) {
 		switch {
 		case !h.isDamaged:
 			h.rounds = append(h.rounds, w.Now)
@@ -307,9 +307,9 @@ func (ck *damageChecker) onAcknowledgement(w *env, e mirrors.Acknowledged) {
 	}
 }
 
-// onClose makes the copies in the set clearly newer than any that lacks the last write, however few the writes were.
+// onClose makes the in-sync copies clearly newer than any that lacks the last write, however few the writes were.
 func (ck *damageChecker) onClose(w *env, e mirrors.Closed) {
-	for _, h := range ck.setOf(w, e.Name, e.UID, e.Writer) {
+	for _, h := range ck.inSyncHistories(w, e.Name, e.UID, e.Writer) {
 		if !h.isDamaged {
 			h.rounds = slices.Repeat([]int64{ck.volume(e.UID).lastWriteAt}, clearRounds)
 			h.completeAt = cmp.Or(h.completeAt, w.Now)
@@ -317,7 +317,7 @@ func (ck *damageChecker) onClose(w *env, e mirrors.Closed) {
 	}
 }
 
-// onOpening accepts the loss of the writes that a rollback has taken from a writer, unless the set has a clearly newer copy.
+// onOpening accepts the loss of the writes that a rollback has taken from a writer, unless an in-sync copy is clearly newer.
 func (ck *damageChecker) onOpening(w *env, e mirrors.Opening) {
 	writer := ck.historyOf(e.Writer)
 	ck.leaveTwinBehind(w, writer)
@@ -342,9 +342,9 @@ func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 		}
 
 		h.isNewer = true
-		isInSet := v.GetUid() == e.UID && slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return w.fileOf(v, id) == c })
-		if isInSet {
-			w.FailRun(keepsNewer, "volume %s opens on %s, which has gone back in time, and %s is in the set: %s",
+		isInSync := v.GetUid() == e.UID && slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return w.fileOf(v, id) == c })
+		if isInSync {
+			w.FailRun(keepsNewer, "volume %s opens on %s, which has gone back in time, and %s is in sync: %s",
 				e.Name, w.machineOf(e.UID, e.Writer), w.machineOf(e.UID, c), e.Writer.Ledger.Lacks(e.Writer))
 		}
 	}

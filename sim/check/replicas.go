@@ -17,15 +17,15 @@ import (
 )
 
 // replicasChecker checks replicated volumes:
-//   - Each sector of each copy in the set has its last acknowledged value or a later one, whatever its cache loses.
+//   - Each sector of each in-sync copy has its last acknowledged value or a later one, whatever its cache loses.
 //     That includes what a guest could read at its start.
 //   - A session finds all that earlier ones have acknowledged, also after it has opened.
 //   - Whichever hosts would report to a restored cluster, it would choose no other copy.
-//   - Only a copy in the set becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
+//   - Only an in-sync copy becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
 //   - A guest uses only the writer's copy, and a volume has one guest that writes.
-//   - A snapshot replaces a file only while no other copy is in the set.
-//   - A copy is retired only if the set has enough others, and no copy in the set is deleted. A VM keeps a host that can take over.
-//   - VM.copy_nodes are the hosts that are in the sets of all data of the VM.
+//   - A snapshot replaces a file only while no other copy is in sync.
+//   - A copy is retired only if enough others are in sync, and no in-sync copy is deleted. A VM keeps a host that can take over.
+//   - VM.copy_nodes are the hosts that have in-sync copies of all data of the VM.
 //
 // copyMismatch has what must hold at rest.
 type replicasChecker struct {
@@ -37,15 +37,15 @@ type replicasChecker struct {
 }
 
 const (
-	setIsCurrent  = "a copy in the set has every acknowledged write"
-	opensCurrent  = "a session finds every acknowledged write"
-	restoresNewer = "a restore chooses a current copy"
-	restoresAlone = "a snapshot replaces a disk only without mirrors in the set"
-	startsInSet   = "a VM starts only from a copy in the set"
-	oneSession    = "a disk has one writer"
-	keepsCopies   = "the old copy goes last"
-	keepsWriter   = "a recovery keeps the old writer's file"
-	knowsCopies   = "a VM's copy_nodes are those of its disks"
+	inSyncHasWrites = "an in-sync copy has every acknowledged write"
+	opensCurrent    = "a session finds every acknowledged write"
+	restoresNewer   = "a restore chooses an in-sync copy"
+	restoresAlone   = "a snapshot replaces a disk only without in-sync mirrors"
+	startsInSync    = "a VM starts only from an in-sync copy"
+	oneSession      = "a disk has one writer"
+	keepsCopies     = "the old copy goes last"
+	keepsWriter     = "a recovery keeps the old writer's file"
+	knowsCopies     = "a VM's copy_nodes are those of its disks"
 )
 
 func (ck *replicasChecker) subscribe(w *env) {
@@ -70,15 +70,15 @@ func (ck *replicasChecker) subscribe(w *env) {
 	})
 	on(w, func(e mirrors.Replaced) {
 		v := w.Newest.Volumes[e.Volume.Name]
-		if w.CountEvent("VolumeRestored"); v.GetUid() == e.Volume.UID && isCurrentOn(v, e.Machine.ID) && len(currentCopies(v)) > 1 {
-			w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose set is %v", e.Machine.Name, v.Name, currentCopies(v))
+		if w.CountEvent("VolumeRestored"); v.GetUid() == e.Volume.UID && isInSyncOn(v, e.Machine.ID) && len(inSyncCopies(v)) > 1 {
+			w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose in-sync copies are %v", e.Machine.Name, v.Name, inSyncCopies(v))
 		}
 	})
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
 }
 
-// currentCopies returns the copies that the cluster takes for current, the writer's first.
-func currentCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
+// inSyncCopies returns the copies that the cluster counts as in sync, the writer's first.
+func inSyncCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
 	if v.GetReplication() == nil || v.Replication.Searching || v.NodeId == 0 {
 		return nil
 	}
@@ -93,8 +93,8 @@ func currentCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
 	return ids
 }
 
-func isCurrentOn(v *logv1.ClusterVolume, node uint64) bool {
-	return slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == node })
+func isInSyncOn(v *logv1.ClusterVolume, node uint64) bool {
+	return slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == node })
 }
 
 // fileOf returns the labelled file of a copy, or nil.
@@ -114,14 +114,14 @@ func (w *env) holders(v *logv1.ClusterVolume) []*world.Machine {
 
 func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	w.checks["replicas"]++
-	for _, id := range currentCopies(v) {
+	for _, id := range inSyncCopies(v) {
 		c, m := w.fileOf(v, id), w.ByID(id.NodeId)
 		switch {
 		case c == nil, v.Deleting, w.damage.mayLackWrites(c):
 		case m.Volumes[v.Uid].HasSessions && c.Ledger.Lacks(c) != "":
-			w.FailRun(setIsCurrent, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, m.Name, c.Ledger.Lacks(c))
+			w.FailRun(inSyncHasWrites, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, m.Name, c.Ledger.Lacks(c))
 		case c.Label.Partial:
-			w.FailRun(setIsCurrent, "index %d: volume %s on %s is in the set, and its label is partial", w.Newest.Index, v.Name, m.Name)
+			w.FailRun(inSyncHasWrites, "index %d: volume %s on %s is in sync, and its label is partial", w.Newest.Index, v.Name, m.Name)
 		}
 	}
 	holders, isOutdated := w.holders(v), false
@@ -162,7 +162,7 @@ func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders
 
 		noHosts := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
 		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
-		for _, id := range currentCopies(found) {
+		for _, id := range inSyncCopies(found) {
 			c := w.fileOf(v, id)
 			if w.damage.mayLackWrites(c) { // a shrunk file does not open
 				continue
@@ -207,26 +207,26 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, accepted *logv1.Command) {
 	index, from := w.Newest.Index, was.Replication.GetRecoverFrom()
 	if next := is.Replication.RecoverFrom; next != 0 && next != from && w.Newest.Nodes[next].GetName() != accepted.GetRecoverVolume().GetFrom() {
-		w.FailRun(startsInSet, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
+		w.FailRun(startsInSync, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
 	}
 	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0 || was.Replication.GetSearching()
-	keepsOutdatedWriter := from != 0 && from == was.NodeId && !isCurrentOn(was, from) && isCurrentOn(is, from)
+	keepsOutdatedWriter := from != 0 && from == was.NodeId && !isInSyncOn(was, from) && isInSyncOn(is, from)
 	switch {
 	case keepsOutdatedWriter && !hasWriter:
 		ck.onRecovery(w, was, is)
 	case !hasWriter || is.Replication.Searching:
-	case from == is.NodeId && !isCurrentOn(was, from):
+	case from == is.NodeId && !isInSyncOn(was, from):
 		ck.onRecovery(w, was, is)
 	case was.Replication.GetSearching():
 		w.CountEvent("CopyFound")
 		w.damage.onFound(w, is)
 		ck.onFound(w, is)
-	case isCurrentOn(was, is.NodeId):
+	case isInSyncOn(was, is.NodeId):
 		w.CountEvent("CopyPromoted")
 	default:
-		w.FailRun(startsInSet, "index %d: node %d becomes the writer of volume %s, and was not in the set %v", index, is.NodeId, is.Name, currentCopies(was))
+		w.FailRun(startsInSync, "index %d: node %d becomes the writer of volume %s, and was not among the in-sync copies %v", index, is.NodeId, is.Name, inSyncCopies(was))
 	}
-	staying := slices.DeleteFunc(currentCopies(is), func(id *logv1.CopyID) bool { return copies.On(is, id.NodeId).GetMirror().GetRetiring() })
+	staying := slices.DeleteFunc(inSyncCopies(is), func(id *logv1.CopyID) bool { return copies.On(is, id.NodeId).GetMirror().GetRetiring() })
 	for _, c := range is.Copies {
 		old := copies.On(was, c.NodeId).GetMirror()
 		goes := c.Mirror.GetRetiring() && !old.GetRetiring() || c.Removing
@@ -280,12 +280,12 @@ func (ck *replicasChecker) onFound(w *env, v *logv1.ClusterVolume) {
 	}
 }
 
-// onRenewal checks that a VM's own volume is replaced by an empty one only on request, and without a current copy.
+// onRenewal checks that a VM's own volume is replaced by an empty one only on request, and without an in-sync copy.
 func (ck *replicasChecker) onRenewal(w *env, was *logv1.ClusterVolume, accepted *logv1.Command) {
 	w.CountEvent("VolumeGivenUp")
 	ck.recovered[was.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
-	if len(accepted.GetPower().GetNewDisks()) == 0 || len(currentCopies(was)) > 0 {
-		w.FailRun(startsInSet, "index %d: volume %s, whose set is %v, is replaced by an empty one", w.Newest.Index, was.Name, currentCopies(was))
+	if len(accepted.GetPower().GetNewDisks()) == 0 || len(inSyncCopies(was)) > 0 {
+		w.FailRun(startsInSync, "index %d: volume %s, whose in-sync copies are %v, is replaced by an empty one", w.Newest.Index, was.Name, inSyncCopies(was))
 	}
 }
 
@@ -309,19 +309,19 @@ func (ck *replicasChecker) onRemoval(w *env, m *world.Machine, file *world.Volum
 	case file.Blocks == nil || w.volumes.deleted[file.UID]:
 	case ck.abandoned[file.Blocks]:
 		w.FailRun(keepsWriter, "%s deletes its file of volume %s", m.Name, file.Name)
-	case slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy }):
-		w.FailRun(keepsCopies, "%s deletes its copy of volume %s, which is in the set", m.Name, file.Name)
+	case slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy }):
+		w.FailRun(keepsCopies, "%s deletes its copy of volume %s, which is in sync", m.Name, file.Name)
 	}
 }
 
-// checkCopyNodes compares VM.copy_nodes with the sets. The VM may be nil.
+// checkCopyNodes compares VM.copy_nodes with the in-sync copies. The VM may be nil.
 func checkCopyNodes(w *env, n *newest.State, vm *logv1.VM) {
 	if len(vm.GetVolumes())+len(vm.GetCopyNodes()) == 0 {
 		return
 	}
 	var want []uint64
 	for _, node := range world.SortedValues(n.Nodes) {
-		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isCurrentOn(n.Volumes[h.Volume], node.Id) }
+		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isInSyncOn(n.Volumes[h.Volume], node.Id) }
 		if len(vm.Volumes) > 0 && len(vm.Disks)+len(vm.Spec.Shares) == 0 && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
 			want = append(want, node.Id)
 		}
@@ -339,7 +339,7 @@ func checkUsesWriters(w *env, g *world.Guest) {
 			continue
 		}
 		if v.NodeId != g.Machine.ID || v.Copy != file.Copy || v.Replication.Searching {
-			w.FailRun(startsInSet, "%s runs on %s with copy %d of volume %s, whose set is %v", g.Instance, g.Machine.Name, file.Copy, v.Name, currentCopies(v))
+			w.FailRun(startsInSync, "%s runs on %s with copy %d of volume %s, whose in-sync copies are %v", g.Instance, g.Machine.Name, file.Copy, v.Name, inSyncCopies(v))
 		}
 	}
 }

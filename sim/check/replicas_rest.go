@@ -19,7 +19,7 @@ func (w *env) isUsable(id uint64) bool {
 	return m != nil && !slices.Contains(w.StillBroken, m) && !(m.Busy && len(w.StillBroken) > 0)
 }
 
-// awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each copy in its set,
+// awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each in-sync copy,
 // or, after a restore, a copy that may be the newest.
 func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
 	exists := func(id *logv1.CopyID) bool {
@@ -28,7 +28,7 @@ func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
 	}
 	if !v.GetReplication().GetSearching() {
 		return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
-			!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(currentCopies(v), exists)
+			!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(inSyncCopies(v), exists)
 	}
 	var last *logv1.CopyLabel // of the newest session; that of its writer, if it exists
 	for _, m := range w.holders(v) {
@@ -42,7 +42,7 @@ func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
 }
 
 // copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
-// The copies on usable hosts must be in the set, and as many as the spec has, if hosts for them exist.
+// The copies on usable hosts must be in sync, and as many as the spec has, if hosts for them exist.
 func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string {
 	m := w.ByID(v.NodeId)
 	file := m.Volumes[v.Uid].Blocks
@@ -78,7 +78,7 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 
 // awaitsOtherVolume reports whether a VM that holds a volume has another one that needs a recovery. Their copies
 // belong on the same hosts, so the cluster changes none of them. The restore of a snapshot waits for that volume too,
-// and keeps all mirrors outside the set meanwhile.
+// and keeps all mirrors out of sync meanwhile.
 func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) bool {
 	for vm := range state.VolumeUses(v.Uid) {
 		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
@@ -93,7 +93,7 @@ func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) bo
 }
 
 func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
-	return slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return w.Newest.Nodes[id.NodeId].GetDrain() != nil })
+	return slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return w.Newest.Nodes[id.NodeId].GetDrain() != nil })
 }
 
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
@@ -125,7 +125,7 @@ func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts 
 	if v.Replication == nil || isOpen {
 		return []uint64{v.NodeId}
 	}
-	for _, id := range currentCopies(v) {
+	for _, id := range inSyncCopies(v) {
 		hosts = append(hosts, id.NodeId)
 	}
 	return hosts

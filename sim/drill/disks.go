@@ -32,7 +32,7 @@ const (
 	scrubLimit = 2 * time.Minute
 )
 
-// copiedDisk is a volume whose guest runs, with the files of its writer and of a mirror in the set.
+// copiedDisk is a volume whose guest runs, with the files of its writer and of an in-sync mirror.
 type copiedDisk struct {
 	name           string
 	vm             *logv1.VM
@@ -108,7 +108,7 @@ func (w *env) mustDo(promise string, request proto.Message) {
 // verify runs 'volume verify', and waits for its result.
 func (w *env) verify(promise string, d copiedDisk) {
 	isIdle := func() bool { return w.mirrorOf(d).GetInSync() && w.mirrorOf(d).Verification == nil }
-	w.expect(promise, scrubLimit, "the mirror of "+d.name+" is outside the set, or is still being verified", isIdle)
+	w.expect(promise, scrubLimit, "the mirror of "+d.name+" is out of sync, or is still being verified", isIdle)
 	w.mustDo(promise, &logv1.VerifyVolumeOp{Name: d.name})
 	w.expect(promise, scrubLimit, "the verification of "+d.name+" has not ended", isIdle)
 }

@@ -97,7 +97,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 var blames = []string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed", "CopyLost", "CopyDropped"}
 
 // expectNoBlame fails the run if a later entry reports the failure of a host, a server or a copy.
-// A copy may leave the set if the last writer has not closed its session (docs/copies.md).
+// A copy may fall out of sync if the last writer has not closed its session (docs/copies.md).
 func (w *env) expectNoBlame() {
 	isUnclosed := map[string]bool{} // by the uid of the volume
 	for _, v := range world.SortedValues(w.Newest.Volumes) {
@@ -245,7 +245,7 @@ func drillFailover(w *env, r *rand.Rand) {
 	forecast.compare(w, end)
 	for _, vm := range copied {
 		w.CountEvent("DrillCopies")
-		w.expect(failsOver, time.Duration(end-w.Now)+restartLimit, vm.Name+" has a current copy, and does not run there", func() bool {
+		w.expect(failsOver, time.Duration(end-w.Now)+restartLimit, vm.Name+" has an in-sync copy, and does not run there", func() bool {
 			_, host := w.Running(vm.Name)
 			return host != nil && slices.Contains(vm.CopyNodes, host.ID) || n.VMs[vm.Name].Placement == nil && w.checkers.FitsNowhere(vm.Name)
 		})

@@ -22,7 +22,7 @@ const (
 	Stopped = "stopped"
 	// Running is a volume whose guest has a session.
 	Running = "running"
-	// CatchingUp is a volume whose session has a mirror outside the set.
+	// CatchingUp is a volume whose session has an out-of-sync mirror.
 	CatchingUp = "catching-up"
 	// Moving is a volume whose VM migrates, or that retires a mirror.
 	Moving = "moving"

@@ -13,26 +13,26 @@ import (
 
 // The promises about replicated volumes.
 const (
-	setIsCurrent  = "a copy in the set has every acknowledged write"
-	opensCurrent  = "a session finds every acknowledged write"
-	restoresNewer = "a restore chooses a current copy"
-	restoresAlone = "a snapshot replaces a disk only without mirrors in the set"
-	startsInSet   = "a VM starts only from a copy in the set"
-	keepsCopies   = "the old copy goes last"
-	keepsWriter   = "a recovery keeps the old writer's file"
+	inSyncHasWrites = "an in-sync copy has every acknowledged write"
+	opensCurrent    = "a session finds every acknowledged write"
+	restoresNewer   = "a restore chooses an in-sync copy"
+	restoresAlone   = "a snapshot replaces a disk only without in-sync mirrors"
+	startsInSync    = "a VM starts only from an in-sync copy"
+	keepsCopies     = "the old copy goes last"
+	keepsWriter     = "a recovery keeps the old writer's file"
 )
 
-var losesWrites = []string{setIsCurrent, opensCurrent}
+var losesWrites = []string{inSyncHasWrites, opensCurrent}
 
 // copyBugs are the bugs of replicated volumes.
 var copyBugs = []Mutant{
 	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OpenAddForgotten", What: "flushes don't wait for a copy whose Add may commit", Caught: losesWrites, Harder: brokenStreams},
 	{
-		Name: "SetVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,
+		Name: "InSyncVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,
 		Story: delayAdd, Config: twoHosts,
 	},
-	{Name: "AddBeforeFlush", What: "a copy is proposed for the set before it is flushed", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "AddBeforeFlush", What: "a copy is proposed as in sync before it is flushed", Caught: losesWrites, Harder: brokenStreams},
 	{
 		Name: "CachedWriteTrusted", What: "a write that a copy has only cached is not sent again", Caught: losesWrites,
 		Story: failSyncs, Config: twoHosts,
@@ -45,18 +45,18 @@ var copyBugs = []Mutant{
 	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OldStreamKept", What: "a copy accepts the rest of a stream that a new one has replaced", Caught: losesWrites, Harder: brokenStreams},
-	{Name: "MembersStoredLate", What: "the writer's label lacks a copy in the set", Caught: []string{restoresNewer}, Harder: brokenStreams},
+	{Name: "MembersStoredLate", What: "the writer's label lacks an in-sync copy", Caught: []string{restoresNewer}, Harder: brokenStreams},
 	{Name: "NewestReportedRestored", What: "a restore takes the newest copy that was reported", Caught: []string{restoresNewer}, Harder: brokenStreams},
 	{
 		Name: "AddByHost", What: "a new copy passes for the lost one on the same host", Caught: losesWrites,
 		Story: replaceCopyDuringAdd, Config: twoHosts,
 	},
-	{Name: "OutdatedCopyPromoted", What: "a copy outside the set becomes the writer", Caught: []string{startsInSet}, Harder: sim.Copies},
-	{Name: "RestoreBesideMirror", What: "a snapshot replaces a file while a mirror is in the set", Caught: []string{restoresAlone}, Harder: sim.Copies},
-	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in the set", Caught: []string{keepsCopies}, Harder: sim.Copies},
+	{Name: "OutdatedCopyPromoted", What: "an out-of-sync copy becomes the writer", Caught: []string{startsInSync}, Harder: sim.Copies},
+	{Name: "RestoreBesideMirror", What: "a snapshot replaces a file while a mirror is in sync", Caught: []string{restoresAlone}, Harder: sim.Copies},
+	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in sync", Caught: []string{keepsCopies}, Harder: sim.Copies},
 	{Name: "SmallDiskRetiresFirst", What: "a disk gives up the only host that has all disks of its VM", Caught: []string{keepsCopies}, Harder: sim.Copies},
 	{
-		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},
+		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, inSyncHasWrites},
 		Story: recoverOldCopy, Config: twoHosts,
 	},
 	{
@@ -100,7 +100,7 @@ func startCopiedVM(s *sim.Story) copiedVM {
 	c.writer, c.mirror = s.ByID(c.volume().NodeId), s.ByID(c.volume().Copies[0].NodeId)
 	s.Until("the Add", time.Minute, func() bool {
 		file := c.writer.Volumes[c.volume().Uid]
-		return file != nil && file.Blocks != nil && file.Blocks.Report().Change.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+		return file != nil && file.Blocks != nil && file.Blocks.Report().Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 	})
 	return c
 }
@@ -108,7 +108,7 @@ func startCopiedVM(s *sim.Story) copiedVM {
 func (c copiedVM) volume() *logv1.ClusterVolume { return world.SortedValues(c.Newest.Volumes)[0] }
 
 func (c copiedVM) awaitSet(hasMirror bool) {
-	c.Until("the set changes", 10*time.Minute, func() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 == hasMirror })
+	c.Until("the in-sync copies change", 10*time.Minute, func() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 == hasMirror })
 }
 
 func (c copiedVM) cutStreams() { c.Net.Cut[world.Link{From: c.writer.Index, To: c.mirror.Index}]++ }
@@ -189,7 +189,7 @@ func hangWriters(s *sim.Story) {
 	c.finish()
 }
 
-// The writer is lost while its mirror is outside the set. The writer's host returns after the recovery.
+// The writer is lost while its mirror is out of sync. The writer's host returns after the recovery.
 func recoverOldCopy(s *sim.Story) {
 	c := startCopiedVM(s)
 	c.awaitSet(true)

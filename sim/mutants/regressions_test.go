@@ -217,7 +217,7 @@ func loseAttachedVolume(s *sim.Story) {
 	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
 	s.MustDo(client.Update, "a", sim.VolumeVM())
 	c := copiedVM{Story: s}
-	s.Until("the mirror is in the set", time.Minute, func() bool { return len(copies.InSet(c.volume())) == 2 })
+	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(c.volume())) == 2 })
 	s.Wait(10 * time.Second)
 	delete(host.Volumes, c.volume().Uid)
 	host.Daemon.ScheduleReconcile(1)

@@ -24,8 +24,8 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// awaitProposal waits until a session proposes to change the set of an order.
-func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.SetChangeKind) (c *logv1.SetChange) {
+// awaitProposal waits until a session proposes to change the in-sync copies of an order.
+func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) (c *logv1.InSyncChange) {
 	b.t.Helper()
 	b.awaitObserved(kind.String(), func(seen vmm.Observed) bool {
 		return slices.ContainsFunc(seen.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool {
@@ -37,7 +37,7 @@ func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.SetChangeKind) (c
 }
 
 // grant waits for a proposal about the session or its only mirror, and sends and returns the order that accepts it.
-func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.SetChangeKind) *logv1.VolumeOrder {
+func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) *logv1.VolumeOrder {
 	b.t.Helper()
 	c := b.awaitProposal(o, kind)
 	o = proto.CloneOf(o)
@@ -52,9 +52,9 @@ func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.SetChangeKind) *logv1.Vol
 }
 
 const (
-	openChange = logv1.SetChangeKind_SET_CHANGE_KIND_OPEN
-	addChange  = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
-	dropChange = logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+	openChange = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN
+	addChange  = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+	dropChange = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
 )
 
 // A guest writes a replicated volume through its block server, which closes its session at a stop, and whose end ends the VM.

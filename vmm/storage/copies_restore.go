@@ -15,14 +15,14 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// A snapshot replaces the files of a VM's own volumes all together, and only while no mirror is in their sets:
+// A snapshot replaces the files of a VM's own volumes all together, and only while no mirror is in sync:
 //
 //	STATE/restores/<vm>.new/<volume>   copies of the snapshot's disks, which a crash discards
 //	STATE/restores/<vm>/<volume>       the same files, which are moved to their volumes even after a crash
 //
 // The old files are not kept. A mirror may catch up at any later time, and would then differ from them.
 
-// aloneTimeout is how long a restore waits for the mirrors to leave the set, and for the sessions to end.
+// aloneTimeout is how long a restore waits for the mirrors to be dropped, and for the sessions to end.
 const aloneTimeout = time.Minute
 
 func (v *Volumes) restoresDir() string { return filepath.Join(filepath.Dir(v.root), "restores") }
@@ -110,7 +110,7 @@ func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) error {
 		case v.isOpen(o.Uid):
 			return fmt.Errorf("the disk %s is still open", m.Disk)
 		case !replica.MayReplace(o.Replication):
-			return fmt.Errorf("the other copies of the disk %s have not left its set, which requires a quorum of the servers", m.Disk)
+			return fmt.Errorf("the other copies of the disk %s are still in sync, and dropping them requires a quorum of the servers", m.Disk)
 		}
 		if err := v.checkUnused(o.Uid); err != nil {
 			return fmt.Errorf("the disk %s: %w", m.Disk, err)

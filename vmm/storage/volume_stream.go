@@ -121,7 +121,7 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 	}
 	if err == nil {
 		if err := v.checkNotOutdated(uid, current.Copy); err != nil {
-			v.reportInventory(false) // so that a current copy takes over
+			v.reportInventory(false) // so that an in-sync copy takes over
 			return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
 		}
 	}

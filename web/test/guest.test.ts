@@ -15,7 +15,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(web.state).toHaveText("Running");
     await expect(web.row("Published ports", "28642")).toBeVisible();
     await expect(web.row("Addresses", "default")).toContainText(/\d+\.\d+\.\d+\.\d+/);
-    await expect(web.row("Disks", "writer")).toContainText("current");
+    await expect(web.row("Disks", "writer")).toContainText("in sync");
     for (const name of ["CPU", "Memory", "Disk", "Network"])
       await expect(page.getByRole("figure", { name })).toContainText(/\d/);
     await expect(page.getByRole("figure", { name: "Memory" })).toContainText("with the hypervisor");

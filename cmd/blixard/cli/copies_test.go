@@ -242,7 +242,7 @@ func TestVerifyVolume(t *testing.T) {
 		c.want("volume list", `n2 \(differs\)`, advice)
 		c.want("vm explain db", advice)
 	})
-	t.Run("fails if a copy leaves the set", func(t *testing.T) {
+	t.Run("fails if a copy falls out of sync", func(t *testing.T) {
 		c := newRottenCluster(t)
 		c.percent.Store(42)
 		drop := &trigger{text: "verifying 42%", do: func() { c.IsDropping.Store(true) }}
@@ -251,7 +251,7 @@ func TestVerifyVolume(t *testing.T) {
 	t.Run("needs copies", func(t *testing.T) {
 		c := newCopyCluster(t, 3)
 		c.want("volume create data --size 16 --host n1")
-		c.match(c.run(failure.ExitConflict, &trigger{}, "volume verify data"), "no second current copy")
+		c.match(c.run(failure.ExitConflict, &trigger{}, "volume verify data"), "no second in-sync copy")
 	})
 }
 

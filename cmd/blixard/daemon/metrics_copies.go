@@ -18,7 +18,7 @@ import (
 var (
 	descWithData = newDesc("vms_with_data", "Started VMs with data, by whether they would start elsewhere with it if their host were lost now.", "survives")
 	descAtRisk   = newDesc("vm_at_risk", "1 for a started VM with copies that would not survive the loss of its host now.", "vm", "reason")
-	descMissing  = newDesc("volume_missing_copies", "Current copies that a volume lacks. Volumes that have all are not listed.", "volume")
+	descMissing  = newDesc("volume_missing_copies", "In-sync copies that a volume lacks. Volumes that have all are not listed.", "volume")
 	descDiffers  = newDesc("volume_differing_bytes", "Size of the regions in which a copy differs from the writer. Equal copies are not listed.", "volume", "node")
 	descCopies   = newDesc("volume_copies", "Copies of replicated volumes and disks, by state.", "state")
 )
@@ -50,7 +50,7 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 		r := resource.Replication(view, v)
 		missing := float64(r.GetWantedCopies())
 		for _, c := range r.GetCopies() {
-			if states[c.State]++; c.Current && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
+			if states[c.State]++; c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
 				missing--
 			}
 			if bytes := resource.DifferingBytes(c); bytes > 0 {

@@ -63,7 +63,7 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 		drained[n] = true
 	}
 
-	lost := s.Named(s.awaitStatus("a current copy", (*blixardv1.VMStatus).GetSurvivesHostLoss).Node)
+	lost := s.Named(s.awaitStatus("an in-sync copy", (*blixardv1.VMStatus).GetSurvivesHostLoss).Node)
 	t.Logf("%s loses its power, and %s holds the address:\n%s", lost.Name, s.awaitHolder(floatingAddresses[0]).Name, s.Must("ps"))
 	orderQuickly := func() error { return s.placeOrder(5 * time.Second) }
 	askDuring(orderQuickly, func() {

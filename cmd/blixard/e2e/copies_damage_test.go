@@ -109,7 +109,7 @@ func testOutdatedWithinSession(g *copiedGuest) {
 	g.awaitEqualCopies()
 }
 
-// The only current copy is on a lost host, so the VM must wait for that host.
+// The only in-sync copy is on a lost host, so the VM must wait for that host.
 func TestDamagedCopyOutdatedMirror(t *testing.T) {
 	g := startCopiedGuest(t)
 	putBack := g.writeMondayAndFriday(g.mirror)
@@ -258,7 +258,7 @@ func TestDamagedCopyUnreadableBlock(t *testing.T) {
 	g.awaitNewStart(before)
 	before = g.status()
 	g.awaitTicks(1)
-	g.awaitStatus("two current copies, or the end of the guest", func(s *blixardv1.VMStatus) bool {
+	g.awaitStatus("two in-sync copies, or the end of the guest", func(s *blixardv1.VMStatus) bool {
 		return hasTwoCopies(s) || s.StartCount != before.StartCount
 	})
 	g.checkSameStart(before)

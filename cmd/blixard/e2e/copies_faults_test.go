@@ -25,7 +25,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// copyFaults each begin with two current copies. All machines have power and a network again afterwards.
+// copyFaults each begin with two in-sync copies. All machines have power and a network again afterwards.
 var copyFaults = map[string]func(*database){
 	"cut-writer":       func(d *database) { d.cutPower(d.writer); d.awaitFailover(); d.powerOn(d.writer) },
 	"cut-copy":         func(d *database) { d.cutPower(d.mirror); d.awaitCommits(); d.powerOn(d.mirror) },
@@ -253,7 +253,7 @@ func copiesOf(s *blixardv1.VMStatus) (all []*blixardv1.VolumeCopy) {
 	return all
 }
 
-// awaitRest waits until the VM confirms commits, and both of its disks have exactly two current copies.
+// awaitRest waits until the VM confirms commits, and both of its disks have exactly two in-sync copies.
 func (d *database) awaitRest() {
 	d.t.Helper()
 	d.AwaitReady()
@@ -266,7 +266,7 @@ func (d *database) awaitRest() {
 		})
 	}
 	d.awaitCommits()
-	status := d.awaitStatus("two current copies", func(s *blixardv1.VMStatus) bool {
+	status := d.awaitStatus("two in-sync copies", func(s *blixardv1.VMStatus) bool {
 		return s.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING && s.SurvivesHostLoss && len(copiesOf(s)) == 4 &&
 			!slices.ContainsFunc(copiesOf(s), func(c *blixardv1.VolumeCopy) bool { return c.State != blixardv1.CopyState_COPY_STATE_READY })
 	})
@@ -427,7 +427,7 @@ func (d *database) fillDisk(n *Node) {
 	d.poll("the loss of the copy on "+n.Name, func() error {
 		d.addBallast()
 		if s := d.awaitStatus("an answer", func(*blixardv1.VMStatus) bool { return true }); s.Node == n.Name || slices.Contains(s.CopyNodes, n.Name) {
-			return errors.New("the copy is current")
+			return errors.New("the copy is in sync")
 		}
 		return nil
 	})

@@ -94,7 +94,7 @@ func (g *copiedGuest) status() *blixardv1.VMStatus {
 	return g.awaitStatus("an answer", func(*blixardv1.VMStatus) bool { return true })
 }
 
-// hasTwoCopies reports whether a VM runs, and its only disk has exactly two current copies.
+// hasTwoCopies reports whether a VM runs, and its only disk has exactly two in-sync copies.
 func hasTwoCopies(s *blixardv1.VMStatus) bool {
 	if s.Phase != blixardv1.VMPhase_VM_PHASE_RUNNING || len(s.CopyNodes) != 1 {
 		return false
@@ -103,15 +103,15 @@ func hasTwoCopies(s *blixardv1.VMStatus) bool {
 	return len(copiesOf(s)) == 2 && !slices.ContainsFunc(copiesOf(s), isNotReady)
 }
 
-// awaitTwoCopies waits until the VM runs with two current copies, and notes their hosts.
+// awaitTwoCopies waits until the VM runs with two in-sync copies, and notes their hosts.
 func (g *copiedGuest) awaitTwoCopies() {
 	g.t.Helper()
-	status := g.awaitStatus("two current copies", hasTwoCopies)
+	status := g.awaitStatus("two in-sync copies", hasTwoCopies)
 	g.writer = g.Named(status.Node)
 	g.mirror = g.Named(status.CopyNodes[0])
 }
 
-// awaitEqualCopies waits until two current copies have the same content behind the counter.
+// awaitEqualCopies waits until two in-sync copies have the same content behind the counter.
 func (g *copiedGuest) awaitEqualCopies() {
 	g.t.Helper()
 	g.poll("equal copies", func() error {

@@ -62,7 +62,7 @@ func TestSlowCopyStaysInSyncBehindSlowLink(t *testing.T) {
 		t.Logf("a synced write of %d KiB took %s", length>>10, g.put("synced", length, hotOffset))
 	}
 	if g.countEvents("CopyDropped") != drops {
-		t.Error("the mirror has left the set")
+		t.Error("the mirror has fallen out of sync")
 	}
 	g.awaitEqualCopies()
 }

@@ -20,7 +20,7 @@ import (
 // awaitCopy waits until another host has all data of the guest, and returns that host.
 func (r *roamer) awaitCopy() (mirror *Node) {
 	r.t.Helper()
-	r.Eventually(120*time.Second, "another host has a current copy", func() error {
+	r.Eventually(120*time.Second, "another host has an in-sync copy", func() error {
 		state, err := stateOf(testContext(r.t), r.Client())
 		if err != nil {
 			return err
@@ -216,7 +216,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 	r.checkClosedAndEqual(writer, mirror)
 }
 
-// A host that shuts down keeps its mirror in the set while one of its guests is still stopping.
+// A host that shuts down keeps its mirror in sync while one of its guests is still stopping.
 func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	c := startSlowCluster(t)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
@@ -234,7 +234,7 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	r.awaitCounting(writer.Name)
 	after := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))
 	if vm, _ := c.VM("roamer"); len(vm.GetCopyNodes()) != 1 || bytes.Equal(before, after) {
-		t.Errorf("the mirror has missed the guest's writes, or has left the set %v", vm.GetCopyNodes())
+		t.Errorf("the mirror has missed the guest's writes, or is not among the in-sync copies %v", vm.GetCopyNodes())
 	}
 	putFile(t, release, "")
 	mirror.must(shutdown.Wait())
@@ -330,9 +330,9 @@ func TestLostVolumeIsCopiedBack(t *testing.T) {
 	c.Must(create("roamer", "--volume", "data", "--disk", "name=plain,size=8", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	host := c.HostOf("roamer")
-	c.Eventually(120*time.Second, "the volume has a current mirror", func() error {
+	c.Eventually(120*time.Second, "the volume has an in-sync mirror", func() error {
 		state, err := stateOf(testContext(t), c.Client())
-		if err == nil && len(copies.InSet(state.Volume("data"))) < 2 {
+		if err == nil && len(copies.InSyncHosts(state.Volume("data"))) < 2 {
 			return fmt.Errorf("%s", c.Run("volume", "list"))
 		}
 		return err

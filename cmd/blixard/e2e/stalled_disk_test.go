@@ -188,7 +188,7 @@ func TestVMLeavesHungDisk(t *testing.T) {
 	}
 	status := r.awaitStatus("an answer", func(*blixardv1.VMStatus) bool { return true })
 	if len(status.CopyNodes) > 0 {
-		t.Errorf("the hung copy counts as current: %v", status)
+		t.Errorf("the hung copy counts as in sync: %v", status)
 	}
 
 	thaw()
@@ -209,12 +209,12 @@ func TestVMWaitsWhileAllItsDisksHang(t *testing.T) {
 
 	thawWriter := r.disks[r.writer].freeze(t)
 	thawMirror := r.disks[r.mirror].freeze(t)
-	r.awaitText("no host with a current copy can take over", "vm", "explain", "db")
+	r.awaitText("no host with an in-sync copy can take over", "vm", "explain", "db")
 
 	thawWriter()
 	r.awaitWriting(r.writer)
 	thawMirror()
-	r.awaitStatus("the copy is current", func(s *blixardv1.VMStatus) bool { return slices.Contains(s.CopyNodes, r.mirror.Name) })
+	r.awaitStatus("the copy is in sync", func(s *blixardv1.VMStatus) bool { return slices.Contains(s.CopyNodes, r.mirror.Name) })
 	if r.bootID() != boot {
 		t.Error("the guest was restarted")
 	}
@@ -246,7 +246,7 @@ func TestVMWithCopiesIsPausedUntilAHostHasSpace(t *testing.T) {
 	r.awaitText("nearly full", "node", "get", r.mirror.Name)
 	releaseWriter := r.disks[r.writer].leaveFree(100 << 20)
 	r.awaitStatus("the pause", isPaused)
-	r.awaitText("moves only to a host with a current copy and free space", "vm", "explain", "db")
+	r.awaitText("moves only to a host with an in-sync copy and free space", "vm", "explain", "db")
 
 	releaseWriter()
 	r.awaitWriting(r.writer)

@@ -808,7 +808,7 @@ func (x *NodeDrainStatus) GetCopies() []*DrainCopy {
 	return nil
 }
 
-// DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is current.
+// DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is in sync.
 type DrainCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -2066,7 +2066,7 @@ type Loss struct {
 	CriticalServers []string `protobuf:"bytes,6,rep,name=critical_servers,json=criticalServers,proto3" json:"critical_servers,omitempty"`
 	// The floating addresses that the nodes hold.
 	Addresses []*LossAddress `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	// The volumes that have no current copy on another host. The disks of VMs are not listed.
+	// The volumes that have no in-sync copy on another host. The disks of VMs are not listed.
 	UnavailableVolumes []string `protobuf:"bytes,8,rep,name=unavailable_volumes,json=unavailableVolumes,proto3" json:"unavailable_volumes,omitempty"`
 	// The volumes and disks that continue with fewer copies.
 	DegradedVolumes []string `protobuf:"bytes,9,rep,name=degraded_volumes,json=degradedVolumes,proto3" json:"degraded_volumes,omitempty"`
@@ -2187,7 +2187,7 @@ type LossVM struct {
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
 	// The time from the loss until the VM is started or ends. The boot of the guest follows.
 	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
-	// One word for programs: OneCopy, NoCurrentCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
+	// One word for programs: OneCopy, NoInSyncCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
 	// NoHostFits. Empty: nothing keeps the VM from running.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason as a clause for people.

@@ -679,7 +679,7 @@ type VMStatus struct {
 	RestoreSnapshot string `protobuf:"bytes,27,opt,name=restore_snapshot,json=restoreSnapshot,proto3" json:"restore_snapshot,omitempty"`
 	// The hosts that do not offer a published port of the VM, at most 16.
 	PortConflicts []*PortConflict `protobuf:"bytes,28,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
-	// The names of the other hosts that have a current copy of all the VM's data.
+	// The names of the other hosts that have an in-sync copy of all the VM's data.
 	CopyNodes []string `protobuf:"bytes,29,rep,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
 	// If its host were lost now, the VM would start on one of copy_nodes by itself.
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`

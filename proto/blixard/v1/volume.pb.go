@@ -138,7 +138,7 @@ func (VolumePhase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
-// CopyObstacle is the reason why a copy does not become current.
+// CopyObstacle is the reason why a copy does not catch up.
 type CopyObstacle int32
 
 const (
@@ -640,14 +640,14 @@ type VolumeCopy struct {
 	// VMs use this copy, which sends their writes to the others.
 	Writer bool `protobuf:"varint,3,opt,name=writer,proto3" json:"writer,omitempty"`
 	// The copy has each write that a guest was told is durable.
-	Current bool `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
+	InSync bool `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	// How much of the volume the copy is known to have, 0 to 100.
 	Percent uint32 `protobuf:"varint,5,opt,name=percent,proto3" json:"percent,omitempty"`
 	// With COPY_STATE_FAILED: a sentence for people.
 	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
 	// The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
 	Partial bool `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
-	// Why a copy that is not current makes no progress.
+	// Why a copy that is not in sync makes no progress.
 	Obstacle CopyObstacle `protobuf:"varint,8,opt,name=obstacle,proto3,enum=blixard.v1.CopyObstacle" json:"obstacle,omitempty"`
 	// The copy is being compared with the writer's, or repaired.
 	Verifying bool `protobuf:"varint,9,opt,name=verifying,proto3" json:"verifying,omitempty"`
@@ -713,9 +713,9 @@ func (x *VolumeCopy) GetWriter() bool {
 	return false
 }
 
-func (x *VolumeCopy) GetCurrent() bool {
+func (x *VolumeCopy) GetInSync() bool {
 	if x != nil {
-		return x.Current
+		return x.InSync
 	}
 	return false
 }
@@ -1688,13 +1688,13 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\frecover_from\x18\x04 \x01(\tR\vrecoverFrom\x12\x1c\n" +
 	"\tsearching\x18\x05 \x01(\bR\tsearching\x12\x1f\n" +
 	"\vrepair_from\x18\x06 \x01(\tR\n" +
-	"repairFrom\"\xc1\x03\n" +
+	"repairFrom\"\xc0\x03\n" +
 	"\n" +
 	"VolumeCopy\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12+\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x15.blixard.v1.CopyStateR\x05state\x12\x16\n" +
-	"\x06writer\x18\x03 \x01(\bR\x06writer\x12\x18\n" +
-	"\acurrent\x18\x04 \x01(\bR\acurrent\x12\x18\n" +
+	"\x06writer\x18\x03 \x01(\bR\x06writer\x12\x17\n" +
+	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x18\n" +
 	"\apercent\x18\x05 \x01(\rR\apercent\x12\x18\n" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x18\n" +
 	"\apartial\x18\a \x01(\bR\apartial\x124\n" +

@@ -132,7 +132,7 @@ func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	hasOthers := newest.Any(p.Records, func(vm *logv1.VM) bool { return newest.Holds(vm, v) && len(vm.Volumes) > 1 })
 	p.may(text.RecoverWithoutCopy, hasOthers) // the volumes of a VM are recovered together
 	p.may(text.RecoverPartial, hasOthers)
-	p.may(text.RecoverHasCurrent, hasOthers)
+	p.may(text.RecoverHasInSyncCopy, hasOthers)
 	p.may(text.RecoverNeedless, hasOthers)
 	if r := v.Replication; r.GetSearching() {
 		i := slices.IndexFunc(r.Found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == from.Id })
@@ -148,7 +148,7 @@ func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	p.must(text.RecoverNeedless, writer == from && !hasGoneBack)
 	p.must(text.RecoverNeedless, p.responds(v.NodeId) && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
 	p.may(text.RecoverNeedless, writer != nil && !isLost(v))
-	p.must(text.RecoverHasCurrent, slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+	p.must(text.RecoverHasInSyncCopy, slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		return c.Mirror.GetInSync() && hasLease(p.Node(c.NodeId)) && !p.Node(c.NodeId).Lost
 	}))
 }

@@ -92,28 +92,28 @@ func (h *host) Changed() {
 	}
 }
 
-func (m *model) apply(c *logv1.SetChange, from *logv1.CopyID) {
+func (m *model) apply(c *logv1.InSyncChange, from *logv1.CopyID) {
 	if c.Version != m.version || from != m.writer.id {
 		return
 	}
 	target := m.hosts[c.Id.GetNodeId()]
 	isValid := bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Id, target.id)
 	switch {
-	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN:
+	case c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN:
 		m.epoch = m.version + 1
 		m.sessionKey = c.SessionKey
 	case !isValid:
 		m.commit()
 		return
-	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_NEWER:
+	case c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER:
 		m.fail(fmt.Sprintf("copy %d passes for newer than the writer, which has not gone back in time", target.node))
-	case c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED:
+	case c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED:
 		if c.Verification == target.verification.GetId() {
 			target.verification = nil
 			target.differences = c.Differences
 		}
 	default:
-		target.inSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+		target.inSync = c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 		target.leftAt = nil
 		target.verification = nil
 	}
@@ -272,16 +272,16 @@ func (m *model) fail(text string) {
 	}
 }
 
-// check checks the copies in the set, and each copy that a restore could choose.
+// check checks the in-sync copies, and each copy that a restore could choose.
 func (m *model) check() {
 	for _, h := range m.hosts {
 		if h.isDamaged {
 			continue // checkEqual judges whether the writer has noticed
 		}
 		if text := m.ledger.Lacks(h.copy); text != "" && h.inSync {
-			m.fail(fmt.Sprintf("copy %d is in the set: %s", h.node, text))
+			m.fail(fmt.Sprintf("copy %d is in sync: %s", h.node, text))
 		} else if h.inSync && h.copy.Label.Partial {
-			m.fail(fmt.Sprintf("copy %d is in the set, and partial", h.node))
+			m.fail(fmt.Sprintf("copy %d is in sync, and partial", h.node))
 		} else if text != "" && m.couldBeRestored(h.copy.Label) {
 			m.fail(fmt.Sprintf("a restore could choose copy %d: %s", h.node, text))
 		}
@@ -333,7 +333,7 @@ func runModel(seed uint64) *model {
 	m.runFor(45 * time.Second)
 	s := m.writer.copy.Session
 	if s == nil || slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.inSync }) {
-		m.fail("the copies have not returned to the set")
+		m.fail("the copies are not in sync again")
 	} else if s.WaitingSince != 0 && m.now-s.WaitingSince > int64(time.Second) || !s.IsOpen {
 		m.fail("the guest's requests are not answered")
 	} else {
@@ -361,7 +361,7 @@ func (m *model) checkEqual() {
 	}
 }
 
-func TestSetKeepsAcknowledgedWrites(t *testing.T) {
+func TestInSyncCopiesKeepAcknowledgedWrites(t *testing.T) {
 	values, versions := 0, uint64(0)
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		m := runModel(seed)
@@ -370,5 +370,5 @@ func TestSetKeepsAcknowledgedWrites(t *testing.T) {
 		}
 		values, versions = values+int(m.ledger.lastValue), versions+m.version
 	}
-	t.Logf("%d sectors written, %d versions of the set", values, versions)
+	t.Logf("%d sectors written, %d versions of the list of in-sync copies", values, versions)
 }

@@ -57,7 +57,7 @@ type Session struct {
 	key       []byte
 	size      uint64
 	onEnd     func(error)
-	proposal  *logv1.SetChange
+	proposal  *logv1.InSyncChange
 	streams   []*stream
 	view      *view
 	written   position   // of the last successful write to each sector
@@ -310,7 +310,7 @@ func (s *Session) Sync(number uint64) {
 }
 
 // Propose implements replica.Effects.
-func (s *Session) Propose(c *logv1.SetChange) {
+func (s *Session) Propose(c *logv1.InSyncChange) {
 	s.proposal = c
 	s.copy.Host.Changed()
 }

@@ -134,7 +134,7 @@ func (d Disk) SetDelay(delay time.Duration) {
 }
 
 // SetHostile begins or ends false reports about a mirror: while its writer waits for a proposal, each has another key
-// and error. The cluster gives each new key a new version of the set.
+// and error. The cluster gives each new key a new version of the list of in-sync copies.
 func (d Disk) SetHostile(isHostile bool) {
 	d.trace("is hostile: %t", isHostile)
 	wasHostile := d.file.isHostile
@@ -218,7 +218,7 @@ func (f *file) hasDropProposal() bool {
 			return false
 		}
 		change := v.Blocks.Report().Change
-		return change.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_DROP && change.Id.NodeId == f.machine.ID
+		return change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP && change.Id.NodeId == f.machine.ID
 	})
 }
 

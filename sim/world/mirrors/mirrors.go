@@ -269,7 +269,7 @@ func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) str
 	for _, c := range a.GetVolumes() {
 		f := k.find(m, c.Volume.Uid)
 		if f == nil || !replica.MayReplace(f.volume.Blocks.Order) {
-			return "the other copies have not left the set"
+			return "the other copies are still in sync"
 		}
 		files = append(files, f)
 	}

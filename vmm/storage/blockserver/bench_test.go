@@ -33,7 +33,7 @@ func BenchmarkWrites(b *testing.B) {
 			g := r.activate(r.startGuest())
 			g.write(0, strings.Repeat("x", 1<<20))
 			g.flush()
-			await(b, "the mirror is in the set", r.isInSync)
+			await(b, "the mirror is in sync", r.isInSync)
 			r.takeChanges()
 
 			data := strings.Repeat("n", c.bytes)
@@ -44,7 +44,7 @@ func BenchmarkWrites(b *testing.B) {
 				}
 			}
 
-			b.ReportMetric(float64(len(r.takeChanges())), "changes-of-the-set")
+			b.ReportMetric(float64(len(r.takeChanges())), "in-sync-changes")
 		})
 	}
 }

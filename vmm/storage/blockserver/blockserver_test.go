@@ -51,7 +51,7 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 	g.send(nbd.Write, sizeMiB<<20-1, 2, []byte("no"))
 	g.expect(nbd.EINVAL, nil)
 	g.flush()
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	r.requireEqual()
 	if got := r.mirror.content(); got[100] != 0 || got[5<<20] != 'x' || len(got) != sizeMiB<<20 || r.mirror.isSettled() {
 		t.Fatal("the mirror lacks a write, or its activity log is empty")
@@ -69,7 +69,7 @@ func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
 	g.flush()
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	r.with(func() { r.noQuorum = true })
 	r.mirror.crash()
 	g.write(1<<20, "second")
@@ -77,13 +77,13 @@ func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
 	await(t, "the writer proposes a drop", func() bool {
 		report := &logv1.ReplicationReport{}
 		r.writer.daemon.Load().Report(volume, report)
-		return report.Change.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+		return report.Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
 	})
 	r.writer.restartDaemon() // the proposal must outlast it
 	g.expectSilence(200 * time.Millisecond)
 	r.with(func() { r.noQuorum = false })
 	if g.expect(nbd.OK, nil); r.isInSync() {
-		t.Fatal("the flush was answered with the lost mirror in the set")
+		t.Fatal("the flush was answered while the lost mirror counted as in sync")
 	}
 	r.mirror.restartDaemon()
 	await(t, "the mirror returns", r.isInSync)
@@ -95,7 +95,7 @@ func TestStreamSurvivesDaemonsAndStrangers(t *testing.T) {
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
 	g.flush()
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	key, epoch := r.mirror.report().Key, r.mirror.report().Label.Epoch
 	dial := func() net.Conn {
 		c, err := net.Dial("tcp", r.mirror.port.Addr().String())
@@ -134,7 +134,7 @@ func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
 	r := newRig(t, testUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "last")
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	r.with(func() { r.guest = ""; r.step() })
 	r.writer.daemon.Load().AwaitClosed(g.name)
 	if r.requireEqual(); !r.writer.isSettled() || !r.mirror.isSettled() {
@@ -240,7 +240,7 @@ func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
 		return cmd
 	}
 	check(t, write("first", "conv=fsync").Run())
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	if data, err := exec.Command("cat", file).Output(); err != nil || !bytes.Equal(data, r.mirror.content()) || !bytes.Contains(data, []byte("first")) {
 		t.Fatalf("the file has %d bytes that differ from the mirror's (%v)", len(data), err)
 	}
@@ -284,12 +284,12 @@ func TestFailedDisks(t *testing.T) {
 	r := newRig(t, sameUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
 	failWrites(t, receivers[0])
 	g.write(2<<20, "second")
 	if g.flush(); r.isInSync() || r.mirror.daemon.Load().Report(volume, nil) == "" {
-		t.Fatal("the failed mirror is in the set, or reports no error")
+		t.Fatal("the failed mirror is in sync, or reports no error")
 	}
 	check(t, Kill(filepath.Dir(receivers[0])))
 	await(t, "a new receiver catches up", func() bool { return r.isInSync() && r.mirror.daemon.Load().Report(volume, nil) == "" })
@@ -308,15 +308,15 @@ func TestFailedDisks(t *testing.T) {
 	await(t, "the writer reports its disk", func() bool { return strings.Contains(r.writer.daemon.Load().Report(volume, nil), errDisk.Error()) })
 }
 
-func TestDeletedMirrorLeavesTheSetBeforeTheNextFlushEnds(t *testing.T) {
+func TestDeletedMirrorFallsOutOfSyncBeforeTheNextFlushEnds(t *testing.T) {
 	r := newRig(t, sameUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	check(t, os.Remove(r.mirror.disk()))
 	g.write(0, "second")
 	if g.flush(); r.isInSync() {
-		t.Fatal("the deleted mirror is in the set")
+		t.Fatal("the deleted mirror is in sync")
 	}
 }
 
@@ -377,7 +377,7 @@ func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 }
 
 func TestStatusOfAMirrorProposesNothing(t *testing.T) {
-	change := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, SessionKey: make([]byte, 32)}
+	change := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, SessionKey: make([]byte, 32)}
 	progress := append([]*logv1.CopyProgress{nil, {Id: &logv1.CopyID{}, Percent: 101}}, slices.Repeat([]*logv1.CopyProgress{{Id: &logv1.CopyID{}}}, 99)...)
 	mirror := status{Change: change, Progress: progress, Error: strings.Repeat("a\n\xff", 999)}
 	session := mirror

@@ -41,7 +41,7 @@ type status struct {
 	Begun bool `json:"begun,omitempty"`
 	// Ended means that the process does not use the copy any more.
 	Ended    bool                  `json:"ended,omitempty"`
-	Change   *logv1.SetChange      `json:"change,omitempty"`
+	Change   *logv1.InSyncChange   `json:"change,omitempty"`
 	Progress []*logv1.CopyProgress `json:"progress,omitempty"`
 	Healed   []*logv1.CopyID       `json:"healed,omitempty"`
 	// Labels counts the stored labels that were news.
@@ -74,9 +74,9 @@ func (s *status) sanitize(isMirror bool) {
 	s.Error = strings.Join(strings.Fields(strings.ToValidUTF8(s.Error[:min(len(s.Error), 300)], "?")), " ")
 }
 
-func isValidChange(c *logv1.SetChange) bool {
-	_, isKind := logv1.SetChangeKind_name[int32(c.GetKind())]
-	if !isKind || c.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_UNSPECIFIED {
+func isValidChange(c *logv1.InSyncChange) bool {
+	_, isKind := logv1.InSyncChangeKind_name[int32(c.GetKind())]
+	if !isKind || c.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_UNSPECIFIED {
 		return false
 	}
 	areDifferencesValid := len(c.Differences) <= replica.MaxExtents && !slices.Contains(c.Differences, nil)

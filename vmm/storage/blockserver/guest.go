@@ -165,7 +165,7 @@ func (s *session) write(q nbd.Request) error {
 	return err
 }
 
-// flush returns a channel that is closed when all earlier writes are durable on all copies in the set.
+// flush returns a channel that is closed when all earlier writes are durable on all in-sync copies.
 func (s *session) flush() <-chan struct{} {
 	done := make(chan struct{})
 	s.with(func() {

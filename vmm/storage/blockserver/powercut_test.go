@@ -32,7 +32,7 @@ func newPoweredRig(t *testing.T) *poweredRig {
 	r.client = r.activate(r.startGuest())
 	r.client.write(0, "first")
 	r.client.flush()
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	return r
 }
 

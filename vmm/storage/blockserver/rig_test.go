@@ -51,7 +51,7 @@ type rig struct {
 	mib      uint64
 	guest    string
 	noQuorum bool
-	changes  []logv1.SetChangeKind
+	changes  []logv1.InSyncChangeKind
 }
 
 type host struct {
@@ -161,7 +161,7 @@ func (h *host) crash() {
 	check(h.t, Kill(filepath.Join(h.run, "b")))
 }
 
-// newRig returns a rig whose mirror has joined the set through a session without a guest.
+// newRig returns a rig whose mirror has caught up through a session without a guest.
 func newRig(t testing.TB, user *shim.User) *rig {
 	r := &rig{t: t, mib: sizeMiB, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
 	check(t, os.WriteFile(r.writer.disk(), append(bytes.Repeat([]byte("old!"), 1<<18), make([]byte, (sizeMiB-1)<<20)...), 0o600))
@@ -199,13 +199,13 @@ func (r *rig) step() {
 	r.writer.daemon.Load().Report(volume, report)
 	if c := report.Change; c.GetVersion() == r.order.Version && !r.noQuorum {
 		r.order, r.changes = proto.CloneOf(r.order), append(r.changes, c.Kind)
-		if r.order.Version++; c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN {
+		if r.order.Version++; c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN {
 			r.order.Epoch, r.order.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.order.Version}, c.SessionKey
-		} else if c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED {
+		} else if c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED {
 			r.order.Peers[0].Verification = nil
 			r.order.Peers[0].Differences = c.Differences
 		} else {
-			r.order.Peers[0].InSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+			r.order.Peers[0].InSync = c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 		}
 	}
 	var wants []Want
@@ -222,7 +222,7 @@ func (r *rig) isInSync() (inSync bool) {
 	return inSync
 }
 
-func (r *rig) takeChanges() (changes []logv1.SetChangeKind) {
+func (r *rig) takeChanges() (changes []logv1.InSyncChangeKind) {
 	r.with(func() { changes, r.changes = r.changes, nil })
 	return changes
 }

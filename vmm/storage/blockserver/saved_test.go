@@ -135,7 +135,7 @@ func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
 	}
 	r.activate(r.startGuest()).write(100, "saturday")
 
-	await(t, "the mirror has friday, and is in the set", func() bool {
+	await(t, "the mirror has friday, and is in sync", func() bool {
 		return bytes.HasPrefix(r.mirror.content(), []byte("friday")) && r.isInSync()
 	})
 }

@@ -191,7 +191,9 @@ func (s *session) Sync(number uint64) {
 	signal(s.syncWanted)
 }
 
-func (s *session) Propose(c *logv1.SetChange) { s.process.report(func(st *status) { st.Change = c }) }
+func (s *session) Propose(c *logv1.InSyncChange) {
+	s.process.report(func(st *status) { st.Change = c })
+}
 
 func (s *session) Open() { s.isOpen = true }
 

@@ -82,7 +82,7 @@ func TestFullDiskEndsNoSession(t *testing.T) {
 	r, disk := newStallRig(t)
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 
 	release := fillDisk(t, disk)
 	text := strings.Repeat("late", 64<<10)
@@ -92,7 +92,7 @@ func TestFullDiskEndsNoSession(t *testing.T) {
 	release()
 	g.write(2<<20, text)
 	g.flush()
-	await(t, "the mirror is in the set", r.isInSync)
+	await(t, "the mirror is in sync", r.isInSync)
 	r.requireEqual()
 }
 

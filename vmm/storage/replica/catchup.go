@@ -35,7 +35,7 @@ func (w *Writer) mayCatchUp(l *link) bool {
 	return l.counted || (w.allowance > 0 && !l.peer.Queued)
 }
 
-// isSpared reports whether a complete mirror outside the set gets no writes yet, because the writer has not read all that
+// isSpared reports whether a complete, out-of-sync mirror gets no writes yet, because the writer has not read all that
 // it must send. After a bad block there, the mirror is the only copy that a recovery can use.
 func (l *link) isSpared() bool {
 	hasUnread := !l.unknown.isEmpty() || !l.blocked.isEmpty()
@@ -185,7 +185,7 @@ func (w *Writer) flushAll(l *link) {
 		s.checkpoint = w.label.Checkpoint
 
 		label := &logv1.CopyLabel{Mark: s.mark, Checkpoint: s.checkpoint, Log: w.label.Log}
-		// The cluster records how far the writer was when a mirror left the set. A later one would pass for a newer history.
+		// The cluster records how far the writer was when a mirror fell out of sync. A later one would pass for a newer history.
 		if l.isInSync() {
 			label.Confirmed = w.label.Confirmed
 		}
@@ -195,7 +195,7 @@ func (w *Writer) flushAll(l *link) {
 }
 
 func (w *Writer) sendFlush(l *link, m Message, s sent) {
-	// A mirror outside the set gets no checkpoints, so only marks show whether it keeps its progress.
+	// An out-of-sync mirror gets no checkpoints, so only marks show whether it keeps its progress.
 	if !l.counted {
 		s.mark = w.nextMark()
 		m.Data = encodeLabel(&logv1.CopyLabel{Mark: s.mark})

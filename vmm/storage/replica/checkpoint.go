@@ -13,7 +13,7 @@ import (
 //  2. Each counted mirror gets that label with a flush, and stores the checkpoint too.
 //  3. The writer's next label has the checkpoint as confirmed, and the mirrors get that in the same way.
 //  4. Some checkpoints become the start of the activity log, which then loses the regions that were not written later.
-//     That requires all mirrors, also those outside the set: the log is how they find what they have missed.
+//     That requires all mirrors, also those out of sync: the log is how they find what they have missed.
 
 // checkpoints is the state of those steps.
 type checkpoints struct {
@@ -136,7 +136,7 @@ func (w *Writer) confirmed() *logv1.Checkpoint {
 	return later(w.label.Confirmed, common)
 }
 
-// allCopiesHave reports whether all mirrors are in the set, and have stored a checkpoint, as the writer has.
+// allCopiesHave reports whether all mirrors are in sync, and have stored a checkpoint, as the writer has.
 func (w *Writer) allCopiesHave(checkpoint *logv1.Checkpoint) bool {
 	if isBefore(w.label.Checkpoint, checkpoint) {
 		return false

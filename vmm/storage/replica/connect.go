@@ -52,7 +52,7 @@ func (w *Writer) isOfSession(has *logv1.CopyLabel) bool {
 }
 
 // adopt finds the chunks in which a mirror may differ, from its label. The result is false if the mirror must not be
-// changed now: it is newer than the writer, or it must leave the set first.
+// changed now: it is newer than the writer, or it must be dropped first.
 func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	l.adopted = false
 	l.checkpoint = nil
@@ -77,7 +77,7 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 		l.unknown.add(0, w.config.Size)
 	}
 
-	// After a crash, a mirror in the set differs only by writes that no guest was told are durable. Either version of
+	// After a crash, an in-sync mirror differs only by writes that no guest was told are durable. Either version of
 	// those is right, so the mirror stays usable while it is reconciled, and the guest waits for that.
 	hasConfirmedWrites := !has.Partial && !isBefore(has.Checkpoint, w.label.Confirmed)
 	isQuick := areLogsComplete && l.unknown.bytes() <= w.config.MaxReconciled

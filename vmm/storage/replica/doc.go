@@ -1,15 +1,15 @@
 // Package replica decides when a write to a volume with copies is durable, and which version of a block is believed.
 // A block server runs a [Writer] for the guest, and a [Receiver] for each mirror. The simulator runs the same code.
 //
-// # The set
+// # In-sync copies
 //
-// The cluster's record names the set: the in-sync copies, which have each write that a guest was told is durable.
+// The cluster's record names the in-sync copies, which have each write that a guest was told is durable.
 //
-//  1. Open: a session asks the cluster for an epoch. The guest may not even read until each other copy in the set
+//  1. Open: a session asks the cluster for an epoch. The guest may not even read until each other in-sync copy
 //     is equal and synced, or dropped. Otherwise it could replay a journal that only one copy has.
 //  2. Write: the data go to the local file, and into one ordered stream for each copy. The answer does not wait,
 //     unless a mirror has more unsynced data than it syncs in about a second (flow.go).
-//  3. Flush: the answer waits for the local file and for each counted copy. Counted are the set, and each copy
+//  3. Flush: the answer waits for the local file and for each counted copy. Counted are the in-sync copies, and each copy
 //     whose Add may commit.
 //  4. Drop: the writer proposes to drop a copy that leaves a flush unanswered for [Timeout]. Flushes wait until it
 //     sees the commit.

@@ -64,7 +64,7 @@ func (w *Writer) hasValidVersion(l *link, offset, length uint64) bool {
 	if !l.counted || l.dropping {
 		return false
 	}
-	// Before the guest has read anything, the version of each copy in the set is right.
+	// Before the guest has read anything, the version of each in-sync copy is right.
 	return !w.hasOpened || !l.lacks(offset, length)
 }
 

@@ -14,7 +14,7 @@ type link struct {
 
 	counted      bool // flushes wait for the copy
 	countedSince int64
-	dropping     bool   // the copy is counted, and must leave the set
+	dropping     bool   // the copy is counted, and must be dropped
 	joinAt       uint64 // the Add waits until whole has reached this number
 	mayJoinAt    int64  // the copy is not counted before this time
 	strikes      int    // recent drops for a missed deadline
@@ -43,7 +43,7 @@ type link struct {
 // stream is the state of one connection to a mirror.
 type stream struct {
 	up         bool
-	wasWhole   bool // the copy was outside the set and not partial when the stream began
+	wasWhole   bool // the copy was out of sync and not partial when the stream began
 	unanswered []sent
 	// unmarked has the changes and comparisons that were answered after the last flush with a mark. A power cut may
 	// undo them, and so may a disk that goes back in time without showing it.

@@ -18,7 +18,7 @@ func SameCopy(a, b *logv1.CopyID) bool {
 	return a.GetNodeId() == b.GetNodeId() && (a.GetCopy() == b.GetCopy() || mutant.On("AddByHost"))
 }
 
-// NeedsSession reports whether a copy must join the set, leave it, be verified, or show that it works again. The
+// NeedsSession reports whether a copy must catch up, be dropped, be verified, or show that it works again. The
 // writer's host then runs a session, even without a guest.
 func NeedsSession(o *logv1.ReplicationOrder) bool {
 	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool {
@@ -29,7 +29,7 @@ func NeedsSession(o *logv1.ReplicationOrder) bool {
 	})
 }
 
-// MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in the set, and
+// MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in sync, and
 // no session with that order proposes to add one. The result of MarkChanged must be stored first.
 func MayReplace(o *logv1.ReplicationOrder) bool {
 	if mutant.On("RestoreBesideMirror") {

@@ -93,7 +93,7 @@ type pair struct {
 	stream   *Stream
 	queue    []Message
 	syncs    []uint64
-	proposal *logv1.SetChange
+	proposal *logv1.InSyncChange
 	isOpen   bool
 	isEnded  bool
 	err      error
@@ -140,7 +140,7 @@ func (p *pair) Send(_ *logv1.CopyID, m Message) {
 
 func (p *pair) HangUp(*logv1.CopyID)          { p.queue = nil }
 func (p *pair) Sync(number uint64)            { p.syncs = append(p.syncs, number) }
-func (p *pair) Propose(c *logv1.SetChange)    { p.proposal = c }
+func (p *pair) Propose(c *logv1.InSyncChange) { p.proposal = c }
 func (p *pair) Open()                         { p.isOpen = true }
 func (p *pair) Complete(id uint64)            { p.flushes = id }
 func (p *pair) Fetched(_ uint64, data []byte) { p.fetched = data }
@@ -182,21 +182,21 @@ func (p *pair) reorder() {
 
 // decide is what the cluster does with a proposal. It never learns a confirmed checkpoint from the writer, so that
 // the mirror is the only witness.
-func (p *pair) decide(c *logv1.SetChange) {
-	p.changes = append(p.changes, strings.TrimPrefix(c.Kind.String(), "SET_CHANGE_KIND_"))
+func (p *pair) decide(c *logv1.InSyncChange) {
+	p.changes = append(p.changes, strings.TrimPrefix(c.Kind.String(), "IN_SYNC_CHANGE_KIND_"))
 	switch c.Kind {
-	case logv1.SetChangeKind_SET_CHANGE_KIND_OPEN:
+	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN:
 		p.order.Epoch = &logv1.Incarnation{Index: p.order.Version}
 		p.order.SessionKey = c.SessionKey
-	case logv1.SetChangeKind_SET_CHANGE_KIND_ADD:
+	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD:
 		p.peer.InSync = true
-	case logv1.SetChangeKind_SET_CHANGE_KIND_DROP:
+	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP:
 		p.peer.InSync = false
 		p.peer.LeftAt = c.Checkpoint
-	case logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED:
+	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED:
 		p.peer.Verification = nil
 		p.peer.Differences = c.Differences
-	case logv1.SetChangeKind_SET_CHANGE_KIND_NEWER:
+	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER:
 		if p.peer.InSync {
 			p.order.Confirmed = c.Confirmed
 		} else {
@@ -281,7 +281,7 @@ func (p *pair) await(what string, isDone func() bool) int64 {
 
 func (p *pair) awaitInSync() {
 	p.t.Helper()
-	p.await("the mirror joins the set", func() bool { return p.peer.InSync })
+	p.await("the mirror is in sync", func() bool { return p.peer.InSync })
 }
 
 // write returns how long the guest has waited.

@@ -41,7 +41,7 @@ func (w *Writer) watchProgress(l *link) {
 	}
 }
 
-// Progress returns what the cluster should know about the mirrors: why they are not in the set, and how far their
+// Progress returns what the cluster should know about the mirrors: why they are not in sync, and how far their
 // catch-ups and verifications are.
 func (w *Writer) Progress() (list []*logv1.CopyProgress) {
 	for _, l := range w.links {

@@ -54,9 +54,9 @@ func (s *scrub) percent() uint32 {
 	return uint32(100 * (s.total - min(s.unverified.count, s.total)) / max(s.total, 1))
 }
 
-func (s *scrub) result(id *logv1.CopyID) *logv1.SetChange {
-	return &logv1.SetChange{
-		Kind:         logv1.SetChangeKind_SET_CHANGE_KIND_VERIFIED,
+func (s *scrub) result(id *logv1.CopyID) *logv1.InSyncChange {
+	return &logv1.InSyncChange{
+		Kind:         logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED,
 		Id:           id,
 		Verification: s.order.Id,
 		Differences:  s.differing.extents(),

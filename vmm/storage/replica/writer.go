@@ -18,7 +18,7 @@ type Effects interface {
 	// Sync starts to make the local file durable. Writer.Synced follows with the number, or Writer.Fail.
 	Sync(number uint64)
 	// Propose replaces the proposal that the host reports to the cluster. Nil withdraws it.
-	Propose(*logv1.SetChange)
+	Propose(*logv1.InSyncChange)
 	// Open permits the guest's reads and writes.
 	Open()
 	// Complete answers the Writer.Flush with that id.
@@ -40,7 +40,7 @@ type phase uint8
 const (
 	awaitingEpoch phase = iota
 	syncing             // the local file, before the label names the session
-	reconciling         // the copies in the set
+	reconciling         // the in-sync copies
 	open
 	closing // waits for the last flush and the last checkpoint
 	closed  // waits until the mirrors have stored the last label
@@ -69,11 +69,11 @@ type Writer struct {
 	base *logv1.Checkpoint
 
 	links    []*link
-	proposal *logv1.SetChange // for order.Version; may be nil
+	proposal *logv1.InSyncChange // for order.Version; may be nil
 
 	number    uint64 // counts the points in the order of writes that something waits for
 	synced    uint64 // the local file is durable up to this number
-	openAt    uint64 // the guest may begin when the copies in the set are durable up to this number
+	openAt    uint64 // the guest may begin when the in-sync copies are durable up to this number
 	flushes   []flush
 	lastFlush uint64 // the number of the newest flush, or of Close
 	lastMark  uint64
@@ -128,7 +128,7 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 	w.propose(nil) // the cluster has decided it, or the next step repeats it
 	switch {
 	case !w.owns(o):
-		w.propose(&logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN})
+		w.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
 		if mutant.On("NoSyncAtStart") {
@@ -247,7 +247,7 @@ func (w *Writer) endIfShrunk() error {
 	return err
 }
 
-// Flush requests Effects.Complete when all earlier writes are durable on all copies in the set. Flush requires
+// Flush requests Effects.Complete when all earlier writes are durable on all in-sync copies. Flush requires
 // an open session. Flushes complete in order.
 func (w *Writer) Flush(id uint64) {
 	w.lastFlush = w.syncFile()
@@ -333,7 +333,7 @@ func (w *Writer) IsBusy() bool {
 	return w.hasCheckpointWork() || slices.ContainsFunc(w.links, (*link).isBusy)
 }
 
-// HasOtherCopy reports whether a mirror is in the set, so that the VM could continue there.
+// HasOtherCopy reports whether a mirror is in sync, so that the VM could continue there.
 func (w *Writer) HasOtherCopy() bool {
 	return slices.ContainsFunc(w.order.GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
 }
@@ -347,7 +347,7 @@ func (w *Writer) step() {
 		return
 	}
 
-	w.changeSet()
+	w.changeInSyncCopies()
 	if w.phase == reconciling && (w.mayOpen() || mutant.On("OpenAtOnce")) {
 		w.enter(open)
 		w.hasOpened = true
@@ -359,7 +359,7 @@ func (w *Writer) step() {
 	for _, l := range w.links {
 		w.feed(l)
 	}
-	w.changeSet()
+	w.changeInSyncCopies()
 
 	for w.phase != ended && len(w.flushes) > 0 && w.isDurable(w.flushes[0].number) {
 		w.effects.Complete(w.flushes[0].id)
@@ -370,7 +370,7 @@ func (w *Writer) step() {
 	}
 }
 
-// mayOpen reports whether each copy in the set is durably equal to the local file, and no repair will change that file.
+// mayOpen reports whether each in-sync copy is durably equal to the local file, and no repair will change that file.
 func (w *Writer) mayOpen() bool {
 	return w.isDurable(w.openAt) && !slices.ContainsFunc(w.links, (*link).repairsWriter)
 }

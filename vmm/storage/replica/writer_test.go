@@ -26,7 +26,7 @@ func startPair(t *testing.T) *pair {
 	return p
 }
 
-// dropMirror cuts the link until the mirror has left the set.
+// dropMirror cuts the link until the mirror has fallen out of sync.
 func (p *pair) dropMirror() {
 	p.isCut = true
 	p.flush()
@@ -347,7 +347,7 @@ func TestUnreadableBlockWithoutASourceEndsNoGuest(t *testing.T) {
 	p.peer.FillsUnreadable = true
 	p.messageTime = tick
 	p.reorder()
-	p.await("the mirror joins the set", func() bool {
+	p.await("the mirror is in sync", func() bool {
 		if p.condition() == logv1.CopyCondition_COPY_CONDITION_TOO_SLOW {
 			t.Fatal("the wait for the writer's block counts against the mirror")
 		}
@@ -363,7 +363,7 @@ func TestMirrorIsPartialWhileItHasAMixture(t *testing.T) {
 
 	p.isCut = false
 	p.messageTime = tick
-	p.await("the mirror joins the set", func() bool {
+	p.await("the mirror is in sync", func() bool {
 		has := string(p.mirror.data)
 		if isMixed := has != old && has != string(p.own.data); isMixed && !p.mirror.label.Partial {
 			t.Fatalf("the mirror has %q, and is not partial", has)
@@ -372,7 +372,7 @@ func TestMirrorIsPartialWhileItHasAMixture(t *testing.T) {
 	})
 
 	if p.mirror.label.Partial {
-		t.Error("the mirror is in the set, and partial")
+		t.Error("the mirror is in sync, and partial")
 	}
 }
 
@@ -587,7 +587,7 @@ func TestScatteredWritesKeepASlowMirrorInSync(t *testing.T) {
 	p.wantChanges("OPEN")
 }
 
-// The mirror got a log in a history that the writer has lost, and has not joined the set.
+// The mirror got a log in a history that the writer has lost, and has never been in sync.
 func TestLogOfALostHistoryIsNotBelieved(t *testing.T) {
 	p := newPair(t, smallConfig, old)
 	putBack := p.own.snapshot()

@@ -71,7 +71,7 @@ export function Copies({ node, replication }: { node?: string; replication?: Rep
 }
 
 function copyState({ node, state, writer, percent }: VolumeCopy): State {
-  if (state === CopyState.READY) return { tone: "good", text: `${node} ${writer ? "writer" : "current"}` };
+  if (state === CopyState.READY) return { tone: "good", text: `${node} ${writer ? "writer" : "in sync"}` };
   if (state === CopyState.CATCHING_UP) return { tone: "busy", text: `${node} at ${percent}%` };
   return {
     tone: state === CopyState.FAILED ? "bad" : "warn",

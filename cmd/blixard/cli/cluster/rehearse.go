@@ -264,7 +264,7 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 // lossNotes returns the sentences about the volumes, the floating addresses and the quorum.
 func lossNotes(l *blixardv1.Loss) (notes []string) {
 	if names := l.UnavailableVolumes; len(names) > 0 {
-		notes = append(notes, "Volumes without another current copy are unavailable: "+abbreviateNames(names)+".")
+		notes = append(notes, "Volumes without another in-sync copy are unavailable: "+abbreviateNames(names)+".")
 	}
 	if names := l.DegradedVolumes; len(names) > 0 && l.Quorum {
 		notes = append(notes, "Volumes and disks continue with fewer copies: "+abbreviateNames(names)+".")

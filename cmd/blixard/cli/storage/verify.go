@@ -54,7 +54,7 @@ func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replic
 		wasCompared := after.GetVerifyTime() != nil && !proto.Equal(after.VerifyTime, before.VerifyTime)
 		switch {
 		case !wasCompared:
-			skipped = append(skipped, "the copy on "+before.Node+" was not compared, because it has left the set or become the writer")
+			skipped = append(skipped, "the copy on "+before.Node+" was not compared, because it has fallen out of sync or become the writer")
 		case len(after.Differences) > 0:
 			differing = append(differing, "the copy on "+after.Node+" "+vmview.DifferenceText(r, after))
 		default:
@@ -71,7 +71,7 @@ func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replic
 	case len(skipped) > 0:
 		return &failure.Failure{
 			Code: failure.ExitConflict, What: "volume " + c.Name + " was not verified completely", Why: strings.Join(skipped, "; "),
-			Next: "try again when 'blixard volume get " + c.Name + "' shows that the copies are current",
+			Next: "try again when 'blixard volume get " + c.Name + "' shows that the copies are in sync",
 		}
 	}
 	return s.Print(v, table)
@@ -121,7 +121,7 @@ func (c *volumeRepairCmd) Run(s *session.Session) error {
 func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
 	r := v.Status.Replication
 	source := copyOn(r, c.From)
-	if !source.GetCurrent() {
+	if !source.GetInSync() {
 		return fmt.Sprintf("the blocks that %s can't read would get the version of %s, which may be outdated", v.Status.Node, c.From)
 	}
 
@@ -137,12 +137,12 @@ func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
 	return consequence + ", and " + guest + " would restart if it is running"
 }
 
-// overwrittenHosts returns the hosts whose current copies may differ from the chosen one.
+// overwrittenHosts returns the hosts whose in-sync copies may differ from the chosen one.
 func (c *volumeRepairCmd) overwrittenHosts(r *blixardv1.Replication) (hosts []string) {
 	changesWriter := len(copyOn(r, c.From).GetDifferences()) > 0
 	for _, other := range r.Copies {
 		differs := changesWriter || len(other.Differences) > 0
-		if differs && other.Current && other.Node != c.From {
+		if differs && other.InSync && other.Node != c.From {
 			hosts = append(hosts, other.Node)
 		}
 	}
@@ -153,14 +153,14 @@ func (c *volumeRepairCmd) overwrittenHosts(r *blixardv1.Replication) (hosts []st
 func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Replication, v *blixardv1.Volume) error {
 	r := v.Status.Replication
 	stillDiffers := func(was *blixardv1.VolumeCopy) bool {
-		return was.Current && len(copyOn(r, was.Node).GetDifferences()) > 0
+		return was.InSync && len(copyOn(r, was.Node).GetDifferences()) > 0
 	}
 	hasOtherWriter := v.Status.Node != before.Copies[0].Node
-	if hasOtherWriter || !copyOn(r, c.From).GetCurrent() || slices.ContainsFunc(before.Copies, stillDiffers) {
+	if hasOtherWriter || !copyOn(r, c.From).GetInSync() || slices.ContainsFunc(before.Copies, stillDiffers) {
 		return &failure.Failure{
 			Code: failure.ExitConflict, What: fmt.Sprintf("volume %s was not repaired completely from %s", c.Name, c.From),
 			Why:  "its copies are " + vmview.CopiesText(v.Status.Node, r),
-			Next: "'blixard events' shows the reason; try again when the copies are current",
+			Next: "'blixard events' shows the reason; try again when the copies are in sync",
 		}
 	}
 

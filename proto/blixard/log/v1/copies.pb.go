@@ -195,70 +195,70 @@ func (FileFault) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{2}
 }
 
-type SetChangeKind int32
+type InSyncChangeKind int32
 
 const (
-	SetChangeKind_SET_CHANGE_KIND_UNSPECIFIED SetChangeKind = 0
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_UNSPECIFIED InSyncChangeKind = 0
 	// Begin a session with a new epoch.
-	SetChangeKind_SET_CHANGE_KIND_OPEN SetChangeKind = 1
-	SetChangeKind_SET_CHANGE_KIND_ADD  SetChangeKind = 2
-	SetChangeKind_SET_CHANGE_KIND_DROP SetChangeKind = 3
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN InSyncChangeKind = 1
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD  InSyncChangeKind = 2
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP InSyncChangeKind = 3
 	// The mirror has confirmed writes that the writer lacks. The session does not change that mirror.
-	SetChangeKind_SET_CHANGE_KIND_NEWER SetChangeKind = 4
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER InSyncChangeKind = 4
 	// The verification of the mirror has ended.
-	SetChangeKind_SET_CHANGE_KIND_VERIFIED SetChangeKind = 5
+	InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED InSyncChangeKind = 5
 )
 
-// Enum value maps for SetChangeKind.
+// Enum value maps for InSyncChangeKind.
 var (
-	SetChangeKind_name = map[int32]string{
-		0: "SET_CHANGE_KIND_UNSPECIFIED",
-		1: "SET_CHANGE_KIND_OPEN",
-		2: "SET_CHANGE_KIND_ADD",
-		3: "SET_CHANGE_KIND_DROP",
-		4: "SET_CHANGE_KIND_NEWER",
-		5: "SET_CHANGE_KIND_VERIFIED",
+	InSyncChangeKind_name = map[int32]string{
+		0: "IN_SYNC_CHANGE_KIND_UNSPECIFIED",
+		1: "IN_SYNC_CHANGE_KIND_OPEN",
+		2: "IN_SYNC_CHANGE_KIND_ADD",
+		3: "IN_SYNC_CHANGE_KIND_DROP",
+		4: "IN_SYNC_CHANGE_KIND_NEWER",
+		5: "IN_SYNC_CHANGE_KIND_VERIFIED",
 	}
-	SetChangeKind_value = map[string]int32{
-		"SET_CHANGE_KIND_UNSPECIFIED": 0,
-		"SET_CHANGE_KIND_OPEN":        1,
-		"SET_CHANGE_KIND_ADD":         2,
-		"SET_CHANGE_KIND_DROP":        3,
-		"SET_CHANGE_KIND_NEWER":       4,
-		"SET_CHANGE_KIND_VERIFIED":    5,
+	InSyncChangeKind_value = map[string]int32{
+		"IN_SYNC_CHANGE_KIND_UNSPECIFIED": 0,
+		"IN_SYNC_CHANGE_KIND_OPEN":        1,
+		"IN_SYNC_CHANGE_KIND_ADD":         2,
+		"IN_SYNC_CHANGE_KIND_DROP":        3,
+		"IN_SYNC_CHANGE_KIND_NEWER":       4,
+		"IN_SYNC_CHANGE_KIND_VERIFIED":    5,
 	}
 )
 
-func (x SetChangeKind) Enum() *SetChangeKind {
-	p := new(SetChangeKind)
+func (x InSyncChangeKind) Enum() *InSyncChangeKind {
+	p := new(InSyncChangeKind)
 	*p = x
 	return p
 }
 
-func (x SetChangeKind) String() string {
+func (x InSyncChangeKind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (SetChangeKind) Descriptor() protoreflect.EnumDescriptor {
+func (InSyncChangeKind) Descriptor() protoreflect.EnumDescriptor {
 	return file_blixard_log_v1_copies_proto_enumTypes[3].Descriptor()
 }
 
-func (SetChangeKind) Type() protoreflect.EnumType {
+func (InSyncChangeKind) Type() protoreflect.EnumType {
 	return &file_blixard_log_v1_copies_proto_enumTypes[3]
 }
 
-func (x SetChangeKind) Number() protoreflect.EnumNumber {
+func (x InSyncChangeKind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use SetChangeKind.Descriptor instead.
-func (SetChangeKind) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use InSyncChangeKind.Descriptor instead.
+func (InSyncChangeKind) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
 }
 
 // Replication is the state of a volume that has, or had, more than one copy. The copy on
-// ClusterVolume.node_id is the writer. The set is the writer and the mirrors with in_sync.
-// ClusterVolume.order_revision is the version of the set.
+// ClusterVolume.node_id is the writer. The in-sync copies are the writer and the mirrors with in_sync.
+// ClusterVolume.order_revision is the version of the list of in-sync copies.
 type Replication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of the newest session.
@@ -633,7 +633,7 @@ func (x *Verification) GetResolution() Resolution {
 // Mirror is the part of a VolumeCopy that receives the writes of a replicated volume.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy is in the set: it has each write that a guest was told is durable.
+	// The copy is in sync: it has each write that a guest was told is durable.
 	InSync bool `protobuf:"varint,1,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	// The host has created the copy. If the copy disappears, it is not created again.
 	Made bool `protobuf:"varint,2,opt,name=made,proto3" json:"made,omitempty"`
@@ -652,12 +652,12 @@ type Mirror struct {
 	Condition CopyCondition `protobuf:"varint,9,opt,name=condition,proto3,enum=blixard.log.v1.CopyCondition" json:"condition,omitempty"`
 	// From the last report of its host.
 	Fault FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
-	// The log index at which the copy has last joined the set.
+	// The log index at which the copy has last become an in-sync copy.
 	JoinedRevision uint64 `protobuf:"varint,11,opt,name=joined_revision,json=joinedRevision,proto3" json:"joined_revision,omitempty"`
-	// Without in_sync: the writer's checkpoint when the copy left the set. A copy that has a later confirmed one has
+	// Without in_sync: the writer's checkpoint when the copy fell out of sync. A copy that has a later confirmed one has
 	// writes that the writer has lost. Unset: the next proposal sets it.
 	LeftAt *Checkpoint `protobuf:"bytes,12,opt,name=left_at,json=leftAt,proto3" json:"left_at,omitempty"`
-	// A recovery or a restore has chosen another history than this copy's, so its label says nothing until it joins the set.
+	// A recovery or a restore has chosen another history than this copy's, so its label says nothing until it is in sync.
 	Superseded bool `protobuf:"varint,13,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// The catch-up waits, because the host has enough others.
 	Queued bool `protobuf:"varint,14,opt,name=queued,proto3" json:"queued,omitempty"`
@@ -910,7 +910,7 @@ type CopyLabel struct {
 	Session *Incarnation `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
 	// The last epoch in which the copy was the writer; unset: never.
 	Wrote *Incarnation `protobuf:"bytes,4,opt,name=wrote,proto3" json:"wrote,omitempty"`
-	// All copies that may have been in the set at the end of that epoch, at most 8.
+	// All copies that may have been in sync at the end of that epoch, at most 8.
 	Members []*CopyID `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
 	// The copy is catching up, so its content may be of no single moment.
 	Partial bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
@@ -1098,10 +1098,10 @@ func (x *FoundCopy) GetSizeMib() uint64 {
 	return 0
 }
 
-// SetChange is a writer's proposal. The cluster ignores an Add with an outdated version.
-type SetChange struct {
+// InSyncChange is a writer's proposal. The cluster ignores an Add with an outdated version.
+type InSyncChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  SetChangeKind          `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.SetChangeKind" json:"kind,omitempty"`
+	Kind  InSyncChangeKind       `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.InSyncChangeKind" json:"kind,omitempty"`
 	// ReplicationOrder.version.
 	Version    uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	SessionKey []byte `protobuf:"bytes,3,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
@@ -1117,20 +1117,20 @@ type SetChange struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetChange) Reset() {
-	*x = SetChange{}
+func (x *InSyncChange) Reset() {
+	*x = InSyncChange{}
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetChange) String() string {
+func (x *InSyncChange) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetChange) ProtoMessage() {}
+func (*InSyncChange) ProtoMessage() {}
 
-func (x *SetChange) ProtoReflect() protoreflect.Message {
+func (x *InSyncChange) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1142,61 +1142,61 @@ func (x *SetChange) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetChange.ProtoReflect.Descriptor instead.
-func (*SetChange) Descriptor() ([]byte, []int) {
+// Deprecated: Use InSyncChange.ProtoReflect.Descriptor instead.
+func (*InSyncChange) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *SetChange) GetKind() SetChangeKind {
+func (x *InSyncChange) GetKind() InSyncChangeKind {
 	if x != nil {
 		return x.Kind
 	}
-	return SetChangeKind_SET_CHANGE_KIND_UNSPECIFIED
+	return InSyncChangeKind_IN_SYNC_CHANGE_KIND_UNSPECIFIED
 }
 
-func (x *SetChange) GetVersion() uint64 {
+func (x *InSyncChange) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *SetChange) GetSessionKey() []byte {
+func (x *InSyncChange) GetSessionKey() []byte {
 	if x != nil {
 		return x.SessionKey
 	}
 	return nil
 }
 
-func (x *SetChange) GetId() *CopyID {
+func (x *InSyncChange) GetId() *CopyID {
 	if x != nil {
 		return x.Id
 	}
 	return nil
 }
 
-func (x *SetChange) GetCheckpoint() *Checkpoint {
+func (x *InSyncChange) GetCheckpoint() *Checkpoint {
 	if x != nil {
 		return x.Checkpoint
 	}
 	return nil
 }
 
-func (x *SetChange) GetConfirmed() *Checkpoint {
+func (x *InSyncChange) GetConfirmed() *Checkpoint {
 	if x != nil {
 		return x.Confirmed
 	}
 	return nil
 }
 
-func (x *SetChange) GetVerification() uint64 {
+func (x *InSyncChange) GetVerification() uint64 {
 	if x != nil {
 		return x.Verification
 	}
 	return 0
 }
 
-func (x *SetChange) GetDifferences() []*Extent {
+func (x *InSyncChange) GetDifferences() []*Extent {
 	if x != nil {
 		return x.Differences
 	}
@@ -1272,7 +1272,7 @@ type ReplicationReport struct {
 	// See Mirror.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The proposal that the session on this host waits for; unset: none.
-	Change *SetChange `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
+	Change *InSyncChange `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
 	// From that session: the mirrors that have a condition, or are being verified.
 	Progress []*CopyProgress `protobuf:"bytes,4,rep,name=progress,proto3" json:"progress,omitempty"`
 	// From that session: the copies on which it has replaced unreadable blocks.
@@ -1327,7 +1327,7 @@ func (x *ReplicationReport) GetKey() []byte {
 	return nil
 }
 
-func (x *ReplicationReport) GetChange() *SetChange {
+func (x *ReplicationReport) GetChange() *InSyncChange {
 	if x != nil {
 		return x.Change
 	}
@@ -1372,7 +1372,7 @@ type ReplicationOrder struct {
 	Writer bool `protobuf:"varint,6,opt,name=writer,proto3" json:"writer,omitempty"`
 	// For the writer: the mirrors that are made.
 	Peers []*CopyPeer `protobuf:"bytes,7,rep,name=peers,proto3" json:"peers,omitempty"`
-	// For the writer: the limit for sending data to a copy outside the set.
+	// For the writer: the limit for sending data to an out-of-sync copy.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,8,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
 	// For a mirror: the files that the volume's VM needs for a start.
 	Prefetch []*ArtifactSource `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
@@ -1492,7 +1492,7 @@ type CopyPeer struct {
 	Key      []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	InSync   bool   `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	Retiring bool   `protobuf:"varint,5,opt,name=retiring,proto3" json:"retiring,omitempty"`
-	// The mirror is in the set, and has reported an error.
+	// The mirror is in sync, and has reported an error.
 	Failing bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
 	// See Mirror.
 	LeftAt       *Checkpoint   `protobuf:"bytes,7,opt,name=left_at,json=leftAt,proto3" json:"left_at,omitempty"`
@@ -1758,9 +1758,9 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12/\n" +
 	"\x05label\x18\x02 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x19\n" +
-	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xf5\x02\n" +
-	"\tSetChange\x121\n" +
-	"\x04kind\x18\x01 \x01(\x0e2\x1d.blixard.log.v1.SetChangeKindR\x04kind\x12\x18\n" +
+	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xfb\x02\n" +
+	"\fInSyncChange\x124\n" +
+	"\x04kind\x18\x01 \x01(\x0e2 .blixard.log.v1.InSyncChangeKindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1f\n" +
 	"\vsession_key\x18\x03 \x01(\fR\n" +
 	"sessionKey\x12&\n" +
@@ -1774,11 +1774,11 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fCopyProgress\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\rR\apercent\x12;\n" +
-	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\x92\x02\n" +
+	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\x95\x02\n" +
 	"\x11ReplicationReport\x12/\n" +
 	"\x05label\x18\x01 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\fR\x03key\x121\n" +
-	"\x06change\x18\x03 \x01(\v2\x19.blixard.log.v1.SetChangeR\x06change\x128\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x124\n" +
+	"\x06change\x18\x03 \x01(\v2\x1c.blixard.log.v1.InSyncChangeR\x06change\x128\n" +
 	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12.\n" +
 	"\x06healed\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\x12\x1d\n" +
 	"\n" +
@@ -1833,14 +1833,14 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x11FILE_FAULT_SHRUNK\x10\x01\x12\x17\n" +
 	"\x13FILE_FAULT_OUTDATED\x10\x02\x12\x13\n" +
 	"\x0fFILE_FAULT_HUNG\x10\x03\x12\x13\n" +
-	"\x0fFILE_FAULT_FULL\x10\x04*\xb6\x01\n" +
-	"\rSetChangeKind\x12\x1f\n" +
-	"\x1bSET_CHANGE_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14SET_CHANGE_KIND_OPEN\x10\x01\x12\x17\n" +
-	"\x13SET_CHANGE_KIND_ADD\x10\x02\x12\x18\n" +
-	"\x14SET_CHANGE_KIND_DROP\x10\x03\x12\x19\n" +
-	"\x15SET_CHANGE_KIND_NEWER\x10\x04\x12\x1c\n" +
-	"\x18SET_CHANGE_KIND_VERIFIED\x10\x05B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x0fFILE_FAULT_FULL\x10\x04*\xd1\x01\n" +
+	"\x10InSyncChangeKind\x12#\n" +
+	"\x1fIN_SYNC_CHANGE_KIND_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"\x18IN_SYNC_CHANGE_KIND_OPEN\x10\x01\x12\x1b\n" +
+	"\x17IN_SYNC_CHANGE_KIND_ADD\x10\x02\x12\x1c\n" +
+	"\x18IN_SYNC_CHANGE_KIND_DROP\x10\x03\x12\x1d\n" +
+	"\x19IN_SYNC_CHANGE_KIND_NEWER\x10\x04\x12 \n" +
+	"\x1cIN_SYNC_CHANGE_KIND_VERIFIED\x10\x05B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_copies_proto_rawDescOnce sync.Once
@@ -1860,7 +1860,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(Resolution)(0),               // 0: blixard.log.v1.Resolution
 	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
 	(FileFault)(0),                // 2: blixard.log.v1.FileFault
-	(SetChangeKind)(0),            // 3: blixard.log.v1.SetChangeKind
+	(InSyncChangeKind)(0),         // 3: blixard.log.v1.InSyncChangeKind
 	(*Replication)(nil),           // 4: blixard.log.v1.Replication
 	(*Checkpoint)(nil),            // 5: blixard.log.v1.Checkpoint
 	(*ActivityLog)(nil),           // 6: blixard.log.v1.ActivityLog
@@ -1870,7 +1870,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*CopyID)(nil),                // 10: blixard.log.v1.CopyID
 	(*CopyLabel)(nil),             // 11: blixard.log.v1.CopyLabel
 	(*FoundCopy)(nil),             // 12: blixard.log.v1.FoundCopy
-	(*SetChange)(nil),             // 13: blixard.log.v1.SetChange
+	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
 	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
 	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
 	(*ReplicationOrder)(nil),      // 16: blixard.log.v1.ReplicationOrder
@@ -1904,15 +1904,15 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
 	10, // 21: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
 	11, // 22: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
-	3,  // 23: blixard.log.v1.SetChange.kind:type_name -> blixard.log.v1.SetChangeKind
-	10, // 24: blixard.log.v1.SetChange.id:type_name -> blixard.log.v1.CopyID
-	5,  // 25: blixard.log.v1.SetChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 26: blixard.log.v1.SetChange.confirmed:type_name -> blixard.log.v1.Checkpoint
-	7,  // 27: blixard.log.v1.SetChange.differences:type_name -> blixard.log.v1.Extent
+	3,  // 23: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
+	10, // 24: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
+	5,  // 25: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 26: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 27: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
 	10, // 28: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
 	1,  // 29: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
 	11, // 30: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
-	13, // 31: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.SetChange
+	13, // 31: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
 	14, // 32: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
 	10, // 33: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
 	19, // 34: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation

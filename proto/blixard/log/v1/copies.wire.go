@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4867) + uint(4867-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4903) + uint(4903-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -1238,7 +1238,7 @@ func (x *FoundCopy) equal(y *FoundCopy) bool {
 		equalList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetChange) sizeWire() (n int) {
+func (x *InSyncChange) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1270,7 +1270,7 @@ func (x *SetChange) sizeWire() (n int) {
 }
 
 // writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetChange) writeWire(b []byte, i int) int {
+func (x *InSyncChange) writeWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
@@ -1327,11 +1327,11 @@ func (x *SetChange) writeWire(b []byte, i int) int {
 	return i
 }
 
-func (x *SetChange) readWire(r reader) {
+func (x *InSyncChange) readWire(r reader) {
 	for len(r.b) > 0 {
 		switch r.varint() {
 		case 8:
-			x.Kind = SetChangeKind(r.varint())
+			x.Kind = InSyncChangeKind(r.varint())
 		case 16:
 			x.Version = uint64(r.varint())
 		case 26:
@@ -1355,11 +1355,11 @@ func (x *SetChange) readWire(r reader) {
 	}
 }
 
-func (x *SetChange) shallow() *SetChange {
+func (x *InSyncChange) shallow() *InSyncChange {
 	if x == nil {
 		return nil
 	}
-	return &SetChange{
+	return &InSyncChange{
 		Kind:          x.Kind,
 		Version:       x.Version,
 		SessionKey:    x.SessionKey,
@@ -1372,7 +1372,7 @@ func (x *SetChange) shallow() *SetChange {
 	}
 }
 
-func (x *SetChange) clone() *SetChange {
+func (x *InSyncChange) clone() *InSyncChange {
 	if x = x.shallow(); x == nil {
 		return nil
 	}
@@ -1386,7 +1386,7 @@ func (x *SetChange) clone() *SetChange {
 	return x
 }
 
-func (x *SetChange) equal(y *SetChange) bool {
+func (x *InSyncChange) equal(y *InSyncChange) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1580,7 +1580,7 @@ func (x *ReplicationReport) readWire(r reader) {
 			x.Key = r.bytes()
 		case 26:
 			r.require(x.Change == nil)
-			x.Change = readInto(new(SetChange), r.nested())
+			x.Change = readInto(new(InSyncChange), r.nested())
 		case 34:
 			x.Progress = append(x.Progress, readInto(new(CopyProgress), r.nested()))
 		case 42:

@@ -3515,7 +3515,7 @@ func (x *SetCopiesOp) GetCopies() uint32 {
 	return 0
 }
 
-// RecoverVolumeOp accepts the loss of the writes that a copy outside the set lacks. The copy becomes
+// RecoverVolumeOp accepts the loss of the writes that an out-of-sync copy lacks. The copy becomes
 // the writer when no instance can use the volume any more.
 type RecoverVolumeOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

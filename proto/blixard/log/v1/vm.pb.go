@@ -5625,7 +5625,7 @@ type VM struct {
 	EndpointRevision uint64 `protobuf:"varint,81,opt,name=endpoint_revision,json=endpointRevision,proto3" json:"endpoint_revision,omitempty"`
 	// Never stored: State.Shown copies at most 16 from the hosts' reports.
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
-	// The hosts other than its own that have a current copy of all its data, ascending.
+	// The hosts other than its own that have an in-sync copy of all its data, ascending.
 	CopyNodes []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
 	// The VM is stopped or has finished, and no instance can run. See package reserve.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`

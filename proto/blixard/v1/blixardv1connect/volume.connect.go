@@ -71,7 +71,7 @@ type VolumeServiceClient interface {
 	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
 	// lacks. That takes effect when no VM can write to the old writer's copy any more.
 	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
-	// VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+	// VerifyVolume begins to compare the in-sync copies of a volume with the writer's, and changes no
 	// data. VolumeCopy shows the progress and the result.
 	VerifyVolume(context.Context, *v1.VerifyVolumeRequest) (*v1.Volume, error)
 	// RepairVolume begins to overwrite the regions that differ with the version of one copy. Each host
@@ -242,7 +242,7 @@ type VolumeServiceHandler interface {
 	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
 	// lacks. That takes effect when no VM can write to the old writer's copy any more.
 	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
-	// VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+	// VerifyVolume begins to compare the in-sync copies of a volume with the writer's, and changes no
 	// data. VolumeCopy shows the progress and the result.
 	VerifyVolume(context.Context, *v1.VerifyVolumeRequest) (*v1.Volume, error)
 	// RepairVolume begins to overwrite the regions that differ with the version of one copy. Each host

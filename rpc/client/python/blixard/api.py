@@ -110,7 +110,7 @@ CopyState = Literal[
     "COPY_STATE_OUTDATED",
 ]
 
-# CopyObstacle is the reason why a copy does not become current.
+# CopyObstacle is the reason why a copy does not catch up.
 CopyObstacle = Literal[
     "COPY_OBSTACLE_UNSPECIFIED",
     "COPY_OBSTACLE_QUEUED",
@@ -646,7 +646,7 @@ class DrainMove(TypedDict, total=False):
 
 
 class DrainCopy(TypedDict, total=False):
-    """DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is current."""
+    """DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is in sync."""
     volume: str
     # The name of the host of the replacement; empty: none.
     target: str
@@ -1001,14 +1001,14 @@ class VolumeCopy(TypedDict, total=False):
     # VMs use this copy, which sends their writes to the others.
     writer: bool
     # The copy has each write that a guest was told is durable.
-    current: bool
+    inSync: bool
     # How much of the volume the copy is known to have, 0 to 100.
     percent: int
     # With COPY_STATE_FAILED: a sentence for people.
     message: str
     # The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
     partial: bool
-    # Why a copy that is not current makes no progress.
+    # Why a copy that is not in sync makes no progress.
     obstacle: CopyObstacle
     # The copy is being compared with the writer's, or repaired.
     verifying: bool
@@ -2131,7 +2131,7 @@ class Loss(TypedDict, total=False):
     criticalServers: list[str]
     # The floating addresses that the nodes hold.
     addresses: list[LossAddress]
-    # The volumes that have no current copy on another host. The disks of VMs are not listed.
+    # The volumes that have no in-sync copy on another host. The disks of VMs are not listed.
     unavailableVolumes: list[str]
     # The volumes and disks that continue with fewer copies.
     degradedVolumes: list[str]
@@ -2149,7 +2149,7 @@ class LossVM(TypedDict, total=False):
     target: str
     # The time from the loss until the VM is started or ends. The boot of the guest follows.
     delay: str
-    # One word for programs: OneCopy, NoCurrentCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
+    # One word for programs: OneCopy, NoInSyncCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
     # NoHostFits. Empty: nothing keeps the VM from running.
     reason: str
     # The reason as a clause for people.
@@ -2463,7 +2463,7 @@ class VMStatus(TypedDict, total=False):
     restoreSnapshot: str
     # The hosts that do not offer a published port of the VM, at most 16.
     portConflicts: list[PortConflict]
-    # The names of the other hosts that have a current copy of all the VM's data.
+    # The names of the other hosts that have an in-sync copy of all the VM's data.
     copyNodes: list[str]
     # If its host were lost now, the VM would start on one of copy_nodes by itself.
     survivesHostLoss: bool
@@ -3504,7 +3504,7 @@ class Methods:
         return self.call("VolumeService", "RecoverVolume", request, True)
 
     def verify_volume(self, **request: Unpack[VerifyVolumeRequest]) -> Volume:
-        """VerifyVolume begins to compare the current copies of a volume with the writer's, and changes no
+        """VerifyVolume begins to compare the in-sync copies of a volume with the writer's, and changes no
         data. VolumeCopy shows the progress and the result."""
         return self.call("VolumeService", "VerifyVolume", request, True)
 

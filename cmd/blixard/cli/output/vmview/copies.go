@@ -45,7 +45,7 @@ func copyText(c *blixardv1.VolumeCopy) string {
 	return c.Node + " (" + strings.Join(marks, ", ") + ")"
 }
 
-// ReplicationNotes returns a line for each reason why a volume has fewer current copies than it should,
+// ReplicationNotes returns a line for each reason why a volume has fewer in-sync copies than it should,
 // except for a restart that is needed.
 func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) {
 	all := r.GetCopies()
@@ -69,7 +69,7 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 	case r.Searching:
 		notes = append(notes, fmt.Sprintf("The cluster was restored, and waits for the hosts that may have the newest copy of %s. "+
 			"'blixard volume recover %[1]s --from HOST' chooses a copy, which may lack writes", volume))
-	case outdated >= 0 && !slices.ContainsFunc(all[1:], (*blixardv1.VolumeCopy).GetCurrent):
+	case outdated >= 0 && !slices.ContainsFunc(all[1:], (*blixardv1.VolumeCopy).GetInSync):
 		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. 'blixard volume recover %[2]s --from %s' continues without the newest ones",
 			all[0].Node, volume, all[outdated].Node))
 	case len(all) < int(r.WantedCopies):
@@ -112,7 +112,7 @@ func DifferenceText(r *blixardv1.Replication, c *blixardv1.VolumeCopy) string {
 func obstacleText(volume string, r *blixardv1.Replication, c *blixardv1.VolumeCopy) string {
 	const replaced = ", and is replaced after the setting copy-absence if another host fits"
 	writer := r.Copies[0].Node
-	hasCurrentCopy := slices.ContainsFunc(r.Copies, (*blixardv1.VolumeCopy).GetCurrent)
+	hasInSyncCopy := slices.ContainsFunc(r.Copies, (*blixardv1.VolumeCopy).GetInSync)
 
 	switch c.Obstacle {
 	case blixardv1.CopyObstacle_COPY_OBSTACLE_QUEUED:
@@ -125,10 +125,10 @@ func obstacleText(volume string, r *blixardv1.Replication, c *blixardv1.VolumeCo
 		return fmt.Sprintf("can't catch up, because %s can't read some blocks. 'blixard volume repair %s --from %s' accepts its version of them, "+
 			"which may be outdated", writer, volume, c.Node)
 	case blixardv1.CopyObstacle_COPY_OBSTACLE_ROLLED_BACK:
-		if hasCurrentCopy || r.RecoverFrom != "" {
+		if hasInSyncCopy || r.RecoverFrom != "" {
 			return "has gone back in time, and is not used"
 		}
-		return fmt.Sprintf("has gone back in time, and no current copy is left. 'blixard volume recover %s --from %s' continues with it, "+
+		return fmt.Sprintf("has gone back in time, and no in-sync copy is left. 'blixard volume recover %s --from %s' continues with it, "+
 			"and loses the newer writes", volume, c.Node)
 	case blixardv1.CopyObstacle_COPY_OBSTACLE_SHRUNK:
 		return "has become smaller, and is not used"
@@ -205,7 +205,7 @@ func HostLossNote(vm *blixardv1.VM) string {
 	case st.GetSurvivesHostLoss():
 		return start + "starts on " + others + " with all its data"
 	case others == "":
-		return start + "waits for that host, because no other host has a current copy of all its data"
+		return start + "waits for that host, because no other host has an in-sync copy of all its data"
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + st.GetNode() + "'"
 	}

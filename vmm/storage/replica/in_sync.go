@@ -10,7 +10,7 @@ import (
 const (
 	// maxFailures drops a copy that accepts streams and writes, and fails at each flush.
 	maxFailures = 3
-	// maxStrikes is the number of drops after which a mirror is reported as too slow, even while it is in the set.
+	// maxStrikes is the number of drops after which a mirror is reported as too slow, even while it is in sync.
 	maxStrikes = 3
 	// maxJoinDelay bounds the time for which a mirror that was dropped again and again is not counted.
 	maxJoinDelay = 5 * Timeout
@@ -68,7 +68,7 @@ func (w *Writer) storeMembers() {
 }
 
 // propose replaces the open proposal. Nil withdraws it.
-func (w *Writer) propose(c *logv1.SetChange) {
+func (w *Writer) propose(c *logv1.InSyncChange) {
 	if c == w.proposal || w.phase == ended {
 		return
 	}
@@ -84,8 +84,8 @@ func (w *Writer) propose(c *logv1.SetChange) {
 	w.effects.Propose(c)
 }
 
-// changeSet stops counting the copies that have left the set, and makes the next proposal. One is open at a time.
-func (w *Writer) changeSet() {
+// changeInSyncCopies stops counting the copies that have fallen out of sync, and makes the next proposal. One is open at a time.
+func (w *Writer) changeInSyncCopies() {
 	for _, l := range w.links {
 		mayStillJoin := w.proposal != nil && SameCopy(w.proposal.Id, l.peer.Id)
 		if l.dropping && !l.peer.InSync && !mayStillJoin {
@@ -97,24 +97,24 @@ func (w *Writer) changeSet() {
 	}
 
 	next := w.nextProposal()
-	if next.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_ADD && !mutant.On("MembersStoredLate") {
+	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD && !mutant.On("MembersStoredLate") {
 		w.storeMembers() // a restored cluster must wait for each copy that could have been promoted
 	}
 	w.propose(next)
 }
 
 // nextProposal returns the most urgent proposal, or nil.
-func (w *Writer) nextProposal() *logv1.SetChange {
+func (w *Writer) nextProposal() *logv1.InSyncChange {
 	// The Drop of a mirror with newer data would let the guest start on older ones.
 	for _, l := range w.links {
 		if l.newer != nil && l.peer.InSync {
-			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
 		}
 	}
 	// Flushes wait for a Drop.
 	for _, l := range w.links {
 		if l.dropping {
-			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Id: l.peer.Id}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Id: l.peer.Id}
 		}
 	}
 
@@ -122,9 +122,9 @@ func (w *Writer) nextProposal() *logv1.SetChange {
 		isJoining := l.counted && !l.peer.InSync
 		switch {
 		case l.newer != nil:
-			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
 		case isJoining && (l.whole >= l.joinAt || mutant.On("AddBeforeFlush")):
-			return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_ADD, Id: l.peer.Id}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Id: l.peer.Id}
 		case w.isScrubDone(l):
 			return l.scrub.result(l.peer.Id)
 		}
@@ -143,7 +143,7 @@ func (w *Writer) countIfCaughtUp(l *link) {
 	l.joinAt = w.nextNumber()
 }
 
-// uncount lets flushes continue without a mirror that has left the set.
+// uncount lets flushes continue without a mirror that has fallen out of sync.
 func (w *Writer) uncount(l *link) {
 	w.hangUp(l) // the next stream marks the copy as partial before it writes
 	l.counted = false
@@ -157,7 +157,7 @@ func (w *Writer) uncount(l *link) {
 	w.storeMembers()
 }
 
-// drop makes a counted mirror leave the set.
+// drop begins to remove a counted mirror from the in-sync copies.
 func (l *link) drop() { l.dropping = l.counted }
 
 // dropAsUnreliable is drop for a mirror that has failed to answer in time.

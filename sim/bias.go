@@ -356,7 +356,7 @@ func Containers(c *Config) {
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
 }
 
-// Deploys has two users deploy one fleet among faults. Some deploys are killed, and some lose their lock.
+// Deploys has two users deploy one project among faults. Some deploys are killed, and some lose their lock.
 func Deploys(c *Config) {
 	c.useImageVMs()
 	m := c.Mix

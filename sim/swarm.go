@@ -197,7 +197,7 @@ func disksProfile(seed uint64) Config {
 	return c
 }
 
-// deploysProfile is a swarm in which users deploy a fleet.
+// deploysProfile is a swarm in which users deploy a project.
 func deploysProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "deploys"

@@ -26,7 +26,7 @@ type Surroundings interface {
 }
 
 // deployAnnotations make 'blixard deploy', which only admins run, take over or delete a VM.
-var deployAnnotations = []string{vmspec.FleetAnnotation, vmspec.RecordAnnotation}
+var deployAnnotations = []string{vmspec.ProjectAnnotation, vmspec.RecordAnnotation}
 
 // IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {

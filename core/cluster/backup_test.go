@@ -61,7 +61,7 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 }
 
 func TestServerWithoutVMsRestoresCluster(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: d.Settings().GetLevel()}
 	d.must(t, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: node}})
 	id := d.NodeByName("witness").Id

@@ -28,7 +28,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 		"disk":                               {&logv1.MicrovmConfig{DiskMib: 1 << 25}, 0},
 		"no host":                            {&logv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
 	} {
-		d := newFleet(t)
+		d := newNixCluster(t)
 		n := d.NodeByName("n2")
 		f := clone(n.Host.Facts)
 		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}
@@ -45,7 +45,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 }
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
-	vm := newFleet(t).must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}})))
+	vm := newNixCluster(t).must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}})))
 	if vm.Spec.StopGraceMs != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
 		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs, vm.Disks)
 	}
@@ -54,7 +54,7 @@ func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
 func TestRunnerThatCannotEmulateNeedsKVM(t *testing.T) {
 	for _, needsKVM := range []bool{true, false} {
 		vm := &logv1.VM{Spec: flakeSpec(&logv1.MicrovmConfig{}), Runner: &logv1.Runner{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, NeedsKvm: needsKVM}}
-		if choice := newFleet(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
+		if choice := newNixCluster(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
 			t.Errorf("needs KVM %t: %+v", needsKVM, choice)
 		}
 	}
@@ -64,7 +64,7 @@ func TestEveryHostSharesItsStoreReadOnly(t *testing.T) {
 	for _, readOnly := range []bool{true, false} {
 		spec := inlineSpec("{ }", 500)
 		spec.GetNixos().Shares = []*logv1.Share{{Tag: "store", Source: "/nix/store", MountPoint: "/nix/.ro-store", ReadOnly: readOnly}}
-		if vm := newFleet(t).must(t, createCmd("web", spec)); (vm.Placement != nil) != readOnly {
+		if vm := newNixCluster(t).must(t, createCmd("web", spec)); (vm.Placement != nil) != readOnly {
 			t.Errorf("read-only %t: %v", readOnly, vm.Status)
 		}
 	}
@@ -87,7 +87,7 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 
 // The target of a move has a directory with a newer incarnation before it has any disk.
 func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
 	d.reportDisks("web")
 	vm, target := copyVM(d.VM("web")), d.NodeByName("n3")

@@ -14,7 +14,7 @@ import (
 // runner. The hosts' own hypervisor versions don't matter.
 func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	const qemu = logv1.Hypervisor_HYPERVISOR_QEMU
-	d := newFleet(t)
+	d := newNixCluster(t)
 	facts := func(n *logv1.Node, change func(*logv1.HostFacts)) {
 		f := clone(n.Host.Facts)
 		change(f)
@@ -91,7 +91,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 }
 
 func TestHostWithRunnerNeedsFreePort(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	spec := flakeWithPorts(1, 100, 0, 80)
 	d.must(t, createCmd("first", spec))
 	taken := d.VM("first").Placement.NodeId

@@ -17,8 +17,8 @@ import (
 
 const lock1, lock2 = "1111111111111111111111111111111111111111111111111111111111111111", "2222222222222222222222222222222222222222222222222222222222222222"
 
-// newFleet returns a cluster with three hosts that have Nix, and two lock files.
-func newFleet(t *testing.T) *driver {
+// newNixCluster returns a cluster with three hosts that have Nix, and two lock files.
+func newNixCluster(t *testing.T) *driver {
 	d := newDriver()
 	for _, name := range []string{"n2", "n3"} {
 		d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1}}})
@@ -89,7 +89,7 @@ func (d *driver) referenceCount(digest string) uint32 { return d.Artifact(digest
 
 // The next host fetches a recorded runner instead of building it again.
 func TestRunnerIsRecordedAndMoves(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	d.must(t, pinsCmd(lock1))
 	vm := d.must(t, createCmd("web", inlineSpec("{ }", 100)))
 	if vm.Pins.GetLock().GetDigest() != lock1 || vm.SpecGeneration != 1 {
@@ -124,7 +124,7 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 }
 
 func TestUpdateAndRollback(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	d.must(t, pinsCmd(lock1))
 	vm := d.reportBuilt(d.must(t, createCmd("web", inlineSpec("{ a = 1; }", 500))), "/nix/store/a")
 	d.must(t, pinsCmd(lock2))
@@ -188,7 +188,7 @@ func TestUpdateAndRollback(t *testing.T) {
 }
 
 func TestInvalidUpdateChangesNothing(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	d.mustRefuse(t, updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
 	spec := inlineSpec("{ }", 500)
 	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 100}}}}
@@ -209,7 +209,7 @@ func TestInvalidUpdateChangesNothing(t *testing.T) {
 }
 
 func TestPrebuildPreparesOtherHosts(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 5
 	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
@@ -252,7 +252,7 @@ func TestPrebuildPreparesOtherHosts(t *testing.T) {
 
 // Updating a stopped, unplaced VM releases its prebuilt runners immediately, not at the next build.
 func TestUpdateReleasesPrebuiltRunners(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 1
 	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
@@ -272,7 +272,7 @@ func TestUpdateReleasesPrebuiltRunners(t *testing.T) {
 
 // Two clients update the same generation. The second is refused, and overwrites nothing.
 func TestStaleUpdateIsRefused(t *testing.T) {
-	d := newFleet(t)
+	d := newNixCluster(t)
 	vm := d.must(t, createCmd("web", inlineSpec("{ }", 100)))
 	change := func(memory uint64, uid string, generation uint32) *logv1.Command {
 		cmd := updateCmd("web", inlineSpec("{ }", memory))

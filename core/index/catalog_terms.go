@@ -45,8 +45,8 @@ func Labels(labels map[string]string) (terms []Term) {
 // OfVM returns the term of the snapshots of a VM.
 func OfVM(name string) Term { return Term("v" + name) }
 
-// OfFleet returns the term of the VMs with the annotation of a fleet.
-func OfFleet(name string) Term { return Term("f" + name) }
+// OfProject returns the term of the VMs with the annotation of a project.
+func OfProject(name string) Term { return Term("f" + name) }
 
 // WithHypervisor returns the term of the hosts with a version of a hypervisor. No host has that of an empty version.
 func WithHypervisor(h logv1.Hypervisor, version string) Term {
@@ -120,8 +120,8 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	}
 	switch r := record.(type) {
 	case *logv1.VM:
-		if fleet := r.Tags.GetAnnotations()[vmspec.FleetAnnotation]; fleet != "" {
-			terms = append(terms, OfFleet(fleet))
+		if project := r.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
+			terms = append(terms, OfProject(project))
 		}
 		for _, w := range r.Spec.GetNetworks() {
 			for _, p := range w.Ports {

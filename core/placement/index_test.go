@@ -157,8 +157,8 @@ func TestIndexAgreesWithScan(t *testing.T) {
 	})
 }
 
-// newFleet returns hosts that each have 1 of 4 MiB free, and a label with their id.
-func newFleet(count uint64) (*Index, nodes) {
+// newIndexOfHosts returns hosts that each have 1 of 4 MiB free, and a label with their id.
+func newIndexOfHosts(count uint64) (*Index, nodes) {
 	x, all := &Index{}, nodes{}
 	for id := uint64(1); id <= count; id++ {
 		all[id] = &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{
@@ -172,7 +172,7 @@ func newFleet(count uint64) (*Index, nodes) {
 }
 
 func TestSearchSkipsUnfitHosts(t *testing.T) {
-	x, all := newFleet(1000)
+	x, all := newIndexOfHosts(1000)
 	tenant := func(id uint64) *logv1.VM {
 		return &logv1.VM{Placement: &logv1.Placement{NodeId: id, Ports: []*logv1.HostPort{{Port: 80}}, Devices: []*logv1.Device{{Address: "a"}}}}
 	}
@@ -232,7 +232,7 @@ func TestTreeIsBalanced(t *testing.T) {
 		}
 		return 1 + max(depth(t.left), depth(t.right))
 	}
-	x, all := newFleet(2000)
+	x, all := newIndexOfHosts(2000)
 	for id := uint64(1); id <= 2000; id += 2 {
 		x.Update(all[id], nil, overcommit)
 	}
@@ -245,7 +245,7 @@ func TestReasonDescribesOldestHosts(t *testing.T) {
 	const each = "no host can run it: each of n1, n2 and 14 more has only 4 MiB of memory, and 5 are needed"
 	n := schedule.Need{Resources: schedule.Resources{MemoryMiB: 5}, Accept: []schedule.Choice{{ID: 1}}}
 	for hosts, want := range map[uint64]string{16: each, 17: each + "; and others", 100: each + "; and others"} {
-		x, all := newFleet(hosts)
+		x, all := newIndexOfHosts(hosts)
 		if got := text.Sentence(x.WhyNoHostCan(&n, all.inspect(n))); got != want {
 			t.Errorf("%d hosts: got %q, want %q", hosts, got, want)
 		}

@@ -8,7 +8,7 @@ var (
 		"the VM was placed on %[1]s, the suitable host with the fewest replicas of %[3]s, and then the most free resources (log entry %[2]s)", "")
 	ServiceInvalid = define("ServiceInvalid",
 		"%[1]q is not the name of a service",
-		"write NAME or FLEET/NAME, each with the characters of a VM's name")
+		"write NAME or PROJECT/NAME, each with the characters of a VM's name")
 	ServiceIsPrivileged = define("ServiceIsPrivileged",
 		"only admins may add a VM to the service %[1]s, because its replica %[2]s reaches its host or publishes a port below %[3]s",
 		"use another name for the service, or ask an admin")

@@ -100,8 +100,8 @@ const (
 
 // The annotations of all that a deploy creates. Only admins may set them: see package permit.
 const (
-	// FleetAnnotation has the name of the fleet.
-	FleetAnnotation = "blixard/fleet"
+	// ProjectAnnotation has the name of the project.
+	ProjectAnnotation = "blixard/project"
 	// RecordAnnotation has a rollout.Record as JSON.
 	RecordAnnotation = "blixard/deploy"
 )

@@ -8,12 +8,12 @@ let
     {
       inputs.nixpkgs = { url = "path:${nixpkgs}"; flake = false; };
       inputs.microvm = { url = "path:${microvm}"; flake = false; };
-      outputs = inputs: import ./fleet.nix "${system}" inputs;
+      outputs = inputs: import ./project.nix "${system}" inputs;
     }
   '';
 
   # The hosts have no network, so their stores contain the result of the build.
-  runner = (import ../modules/user-flake.nix (import ./fleet.nix system { inherit nixpkgs microvm; }) system).runner {
+  runner = (import ../modules/user-flake.nix (import ./project.nix system { inherit nixpkgs microvm; }) system).runner {
     name = "web";
     attribute = "web";
     reserved = { };
@@ -61,7 +61,7 @@ in
         alpha.succeed("blixard node cordon beta")
 
     with subtest("deploy"):
-        alpha.succeed("install -D ${flake} infra/flake.nix", "install ${./fleet.nix} infra/fleet.nix")
+        alpha.succeed("install -D ${flake} infra/flake.nix", "install ${./project.nix} infra/project.nix")
         alpha.succeed("blixard deploy ./infra </dev/null")
 
     with subtest("exec and a port"):

@@ -75,7 +75,7 @@ in
       default = { };
       description = "Virtual machines. Each becomes `nixosConfigurations.<name>` and `packages.<system>.<name>`.";
     };
-    fleet = mkOption {
+    project = mkOption {
       type = types.nullOr types.str;
       default = null;
       example = "shop";
@@ -110,7 +110,7 @@ in
 
     # user-flake.nix reads this output.
     flake.blixard = {
-      inherit (cfg) fleet;
+      inherit (cfg) project;
       vms = lib.mapAttrs
         (name: v: builtins.intersectAttrs deployOptions v // {
           systems = lib.genAttrs config.systems (system: buildFor system name v);

@@ -116,7 +116,7 @@ in
 
   # Each of the following is evaluated by a process of its own, which limits the memory.
   index = lock: {
-    fleet = source.blixard.fleet or null;
+    project = source.blixard.project or null;
     declared = attrNames declared;
     configurations = attrNames configurations;
     lockedRef =

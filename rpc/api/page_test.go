@@ -151,18 +151,18 @@ func TestListPages(t *testing.T) {
 	}
 }
 
-func TestListVMsByFleet(t *testing.T) {
+func TestListVMsByProject(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
 	vms, ctx := vmClient(n), t.Context()
-	for name, fleet := range map[string]string{"a": "shop", "b": "shop2", "c": "shop", "d": ""} {
-		req := &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), Annotations: map[string]string{"blixard/fleet": fleet}}
+	for name, project := range map[string]string{"a": "shop", "b": "shop2", "c": "shop", "d": ""} {
+		req := &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), Annotations: map[string]string{"blixard/project": project}}
 		if _, err := vms.CreateVM(ctx, req); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, node := range []string{"", n.Status().Identity.Name} {
-		list, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{Fleet: "shop", Node: node})
+		list, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{Project: "shop", Node: node})
 		if got := list.GetVms(); len(got) != 2 || got[0].Name != "a" || got[1].Name != "c" {
 			t.Errorf("on the node %q: %v, %v", node, got, err)
 		}

@@ -89,7 +89,7 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		for vm := range candidateVMs(view, after, req) {
 			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort, lastHostPort(req)))
-			matches = matches && (req.Fleet == "" || vm.GetTags().GetAnnotations()[vmspec.FleetAnnotation] == req.Fleet)
+			matches = matches && (req.Project == "" || vm.GetTags().GetAnnotations()[vmspec.ProjectAnnotation] == req.Project)
 			if matches && !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
 				return
 			}
@@ -116,8 +116,8 @@ func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsReque
 		for _, term := range index.NearPorts(req.HostPort, lastHostPort(req)) {
 			list = slices.AppendSeq(list, cluster.Find[*logv1.VM](view, after, term))
 		}
-	case req.Fleet != "":
-		return cluster.Find[*logv1.VM](view, after, append(index.Labels(req.Labels), index.OfFleet(req.Fleet))...)
+	case req.Project != "":
+		return cluster.Find[*logv1.VM](view, after, append(index.Labels(req.Labels), index.OfProject(req.Project))...)
 	case len(req.Labels) > 0:
 		return cluster.Find[*logv1.VM](view, after, index.Labels(req.Labels)...)
 	default:

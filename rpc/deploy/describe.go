@@ -17,7 +17,7 @@ import (
 
 // Describe returns a plan for people. The items have no value of a secret or a variable.
 func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
-	out := &blixardv1.DeployPlan{Fleet: p.Fleet.Name, Changes: p.HasChanges(), Notes: slices.Clone(p.Notes), Warnings: p.Warnings}
+	out := &blixardv1.DeployPlan{Project: p.Project.Name, Changes: p.HasChanges(), Notes: slices.Clone(p.Notes), Warnings: p.Warnings}
 	for _, g := range p.Groups {
 		item := describeService(p, g)
 		if c := Blocked(g); c != nil {

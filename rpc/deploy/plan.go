@@ -16,9 +16,9 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
-// FleetOf converts a fleet of compose or spec files. The result shares its specs with f.
-func FleetOf(f *specfile.Fleet) *rollout.Fleet {
-	out := &rollout.Fleet{Name: f.Name, Skipped: f.Inactive}
+// ProjectOf converts the project of compose or spec files. The result shares its specs with f.
+func ProjectOf(f *specfile.Project) *rollout.Project {
+	out := &rollout.Project{Name: f.Name, Skipped: f.Inactive}
 	for _, s := range f.Services {
 		u := s.Update
 		service := &rollout.Service{
@@ -49,9 +49,9 @@ func FleetOf(f *specfile.Fleet) *rollout.Fleet {
 	return out
 }
 
-// Plan compares a fleet with the cluster, and has the cluster try the changes on a copy of its state. Nothing changes.
+// Plan compares a project with the cluster, and has the cluster try the changes on a copy of its state. Nothing changes.
 // The caller must not execute a plan in which [Blocked] finds a VM.
-func Plan(ctx context.Context, api client.API, f *rollout.Fleet, o rollout.Options) (*rollout.Plan, error) {
+func Plan(ctx context.Context, api client.API, f *rollout.Project, o rollout.Options) (*rollout.Plan, error) {
 	caller, err := api.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: "administer"})
 	if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 		Networks: networks.GetNetworks(), Secrets: secrets.GetSecrets()}, cmp.Or(nodesErr, volumesErr, networksErr, err)
 }
 
-func readDetails(ctx context.Context, api client.API, f *rollout.Fleet, c *rollout.Cluster) error {
+func readDetails(ctx context.Context, api client.API, f *rollout.Project, c *rollout.Cluster) error {
 	c.Generations, c.Images, c.CurrentSecrets = map[string][]*blixardv1.VMGeneration{}, map[string]*blixardv1.Image{}, map[string]string{}
 	for _, vm := range c.VMs {
 		if rollout.IsMember(vm, f.Name) || rollout.IsMember(vm, "") {

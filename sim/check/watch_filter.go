@@ -28,9 +28,9 @@ func (x *watcher) checkFilters(v *cluster.State) {
 	checkFilter(x, v, slices.Collect(v.Volumes), func(o *logv1.ClusterVolume) bool { return o.Owner == "" }, index.Listed)
 	checkFilter(x, v, slices.Collect(v.Nodes), func(n *logv1.Node) bool { return n.Host.GetFacts().GetNix() }, index.Listed, index.HasNix)
 	if len(vms) > 0 {
-		fleetOf := func(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/fleet"] }
-		fleet := cmp.Or(fleetOf(chance.Pick(x.rand, vms...)), "other")
-		checkFilter(x, v, vms, func(vm *logv1.VM) bool { return fleetOf(vm) == fleet }, index.OfFleet(fleet))
+		projectOf := func(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/project"] }
+		project := cmp.Or(projectOf(chance.Pick(x.rand, vms...)), "other")
+		checkFilter(x, v, vms, func(vm *logv1.VM) bool { return projectOf(vm) == project }, index.OfProject(project))
 		name := chance.Pick(x.rand, vms...).Name
 		checkFilter(x, v, slices.Collect(v.Snapshots), func(s *logv1.VMSnapshot) bool { return s.Vm == name }, index.OfVM(name))
 	}

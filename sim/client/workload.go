@@ -27,7 +27,7 @@ type Workload struct {
 	Copies int
 	// Maintenance is the share of their operations that verify, repair or recover a volume.
 	Maintenance float64
-	// Deployers is the number of users who deploy one fleet: see package deployer. They need Files.
+	// Deployers is the number of users who deploy one project: see package deployer. They need Files.
 	Deployers int
 	// Sessions adds a client that uses sessions, and abandons some.
 	Sessions bool

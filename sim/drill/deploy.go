@@ -14,7 +14,7 @@ import (
 // Deploy is the drill for worlds in which guests don't fail by themselves.
 const Deploy = "deploy"
 
-// drillDeploy deletes the fleet, deploys it, updates it, and rolls the update back. Each command must succeed if the VMs fit.
+// drillDeploy deletes the project, deploys it, updates it, and rolls the update back. Each command must succeed if the VMs fit.
 func drillDeploy(w *env, r *rand.Rand) {
 	u := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
 	for i, options := range []rollout.Options{{Down: true, DeleteData: true}, {}, {Prune: true}, {Rollback: true}} {
@@ -26,7 +26,7 @@ func drillDeploy(w *env, r *rand.Rand) {
 		fitsNowhere := false
 		w.expect(deployer.Succeeds, 10*time.Minute, "the deploy has not ended", func() bool {
 			fitsNowhere = fitsNowhere || slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(vm *logv1.VM) bool {
-				return vm.Placement == nil && deployer.IsOfFleet(vm) && w.checkers.FitsNowhere(vm.Name)
+				return vm.Placement == nil && deployer.IsOfProject(vm) && w.checkers.FitsNowhere(vm.Name)
 			})
 			return d.Ended
 		})

@@ -32,7 +32,7 @@ func awaitDeploy(s *sim.Story, u *deployer.User, d *deployer.Deploy) {
 	s.Until("the deploy ends", 10*time.Minute, func() bool { return d.Ended })
 }
 
-// A fleet gets good and broken versions, and is deleted while the host of its NixOS VM is off.
+// A project gets good and broken versions, and is deleted while the host of its NixOS VM is off.
 func releaseVersions(s *sim.Story) {
 	u := deployer.NewUser(s.World, s.Clients, 0)
 	for _, source := range []deployer.Source{

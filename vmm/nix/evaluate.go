@@ -19,13 +19,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Fleet is the result of evaluating a user's flake.
-type Fleet struct {
-	// Name is the output blixard.fleet.
+// Project is the result of evaluating a user's flake.
+type Project struct {
+	// Name is the output blixard.project.
 	Name string
 	// LockedRef always refers to the evaluated version. A packed flake has none.
 	LockedRef string
-	VMs       []FleetVM
+	VMs       []ProjectVM
 	// Skipped has the names of the VMs that the selection leaves out.
 	Skipped []string
 	// Unreadable has the nixosConfigurations that the selection leaves out, and that can't be evaluated.
@@ -40,8 +40,8 @@ func (s Selection) Includes(name string) bool {
 	return (len(s.Only) == 0 || slices.Contains(s.Only, name)) && !slices.Contains(s.Skip, name)
 }
 
-// FleetVM is a VM of a Fleet.
-type FleetVM struct {
+// ProjectVM is a VM of a Project.
+type ProjectVM struct {
 	Name, Attribute       string
 	Derivation, StorePath string
 	// Config is nil for a package that is a runner.
@@ -56,7 +56,7 @@ type FleetVM struct {
 // opens a packed flake.
 func (b *Builder) Evaluate(
 	ctx context.Context, flake *logv1.Flake, selection Selection, open func(digest string) (io.ReadCloser, error),
-) (_ *Fleet, err error) {
+) (_ *Project, err error) {
 	files, err := nixflake.RenderQueries(flake)
 	if err != nil {
 		return nil, err
@@ -80,10 +80,10 @@ func (b *Builder) Evaluate(
 		return nil, err
 	}
 	if flake.Attribute == "" {
-		return e.describeFleet(ctx, selection)
+		return e.describeProject(ctx, selection)
 	}
 	vm, err := e.describeVM(ctx, flake.Attribute)
-	return &Fleet{VMs: []FleetVM{vm}}, err
+	return &Project{VMs: []ProjectVM{vm}}, err
 }
 
 // evaluation is a locked flake of nixflake.RenderQueries.
@@ -111,9 +111,9 @@ func (e evaluation) queryFlake(ctx context.Context, what string, result any, fun
 	return nil
 }
 
-func (e evaluation) describeFleet(ctx context.Context, selection Selection) (*Fleet, error) {
+func (e evaluation) describeProject(ctx context.Context, selection Selection) (*Project, error) {
 	var index struct {
-		Fleet, LockedRef         string
+		Project, LockedRef       string
 		Declared, Configurations []string
 	}
 	if err := e.queryFlake(ctx, "the flake", &index, "index"); err != nil {
@@ -123,10 +123,10 @@ func (e evaluation) describeFleet(ctx context.Context, selection Selection) (*Fl
 	if err != nil {
 		return nil, err
 	}
-	fleet := &Fleet{Name: index.Fleet, LockedRef: index.LockedRef, Unreadable: unreadable}
+	project := &Project{Name: index.Project, LockedRef: index.LockedRef, Unreadable: unreadable}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		if !selection.Includes(name) {
-			fleet.Skipped = append(fleet.Skipped, name)
+			project.Skipped = append(project.Skipped, name)
 			continue
 		}
 		vm, err := e.describeVM(ctx, attributes[name])
@@ -138,12 +138,12 @@ func (e evaluation) describeFleet(ctx context.Context, selection Selection) (*Fl
 			return nil, err
 		}
 		vm.BuildInputs = nixflake.Packages(inputs)
-		fleet.VMs = append(fleet.VMs, vm)
+		project.VMs = append(project.VMs, vm)
 	}
-	return fleet, nil
+	return project, nil
 }
 
-// findAttributes returns the attributes of all VMs by their names, and Fleet.Unreadable.
+// findAttributes returns the attributes of all VMs by their names, and Project.Unreadable.
 func (e evaluation) findAttributes(
 	ctx context.Context, declared, configurations []string, selection Selection,
 ) (attributes map[string]string, unreadable []string, _ error) {
@@ -181,8 +181,8 @@ func (e evaluation) findAttributes(
 
 func nameOf(attribute string) string { return attribute[strings.LastIndexByte(attribute, '.')+1:] }
 
-func (e evaluation) describeVM(ctx context.Context, attribute string) (FleetVM, error) {
-	vm := FleetVM{Name: nameOf(attribute), Attribute: attribute}
+func (e evaluation) describeVM(ctx context.Context, attribute string) (ProjectVM, error) {
+	vm := ProjectVM{Name: nameOf(attribute), Attribute: attribute}
 	if err := e.queryFlake(ctx, "the VM "+vm.Name, &vm, "describe", vm.Name, attribute); err != nil {
 		return vm, err
 	}
@@ -193,7 +193,7 @@ func (e evaluation) describeVM(ctx context.Context, attribute string) (FleetVM, 
 }
 
 // BuildClosure builds an evaluated VM, or fetches it from a binary cache, and writes a Flake.closure to w.
-func (b *Builder) BuildClosure(ctx context.Context, vm FleetVM, w, progress io.Writer) error {
+func (b *Builder) BuildClosure(ctx context.Context, vm ProjectVM, w, progress io.Writer) error {
 	l := newLog()
 	l.addSink(newSink(progress))
 	dir, path, err := b.realiseRoot(ctx, command{what: "the build of the VM " + vm.Name, log: l}, vm.Derivation+"!out")

@@ -199,7 +199,7 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
   await expect(page.getByRole("main")).toContainText("Not available now.");
   await web.audit();
   await web.go("create/file");
-  await web.fill({ "Compose file or spec file": "{name: a, process: {argv: [/bin/true]}}", Fleet: "shop" });
+  await web.fill({ "Compose file or spec file": "{name: a, process: {argv: [/bin/true]}}", Project: "shop" });
   await web.button("Show plan").click();
   await expect(page.getByRole("main").getByRole("alert")).toContainText(/^The .* does not respond/);
   await web.server.stop();

@@ -6,7 +6,7 @@ import { serveImage } from "./harness/registry";
 
 async function plan(web: WebConsole, text: string) {
   await web.go("create/file");
-  await web.fill({ "Compose file or spec file": text, Fleet: "shop" });
+  await web.fill({ "Compose file or spec file": text, Project: "shop" });
   await web.button("Show plan").click();
 }
 
@@ -22,7 +22,7 @@ test("the form for an image leads to a file if the image has no command", async 
     page.locator("label", { hasText: label }).evaluate((e) => getComputedStyle(e, "::after").content);
   expect(await markOf("Published port")).toBe("none");
   await page.getByRole("link", { name: "paste a file" }).click();
-  expect(await markOf("Fleet")).toContain("required");
+  expect(await markOf("Project")).toContain("required");
 });
 
 test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => {
@@ -36,7 +36,7 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
   await expect(web.row("Plan", "job")).toContainText("new");
   await web.audit();
   await web.button("Deploy").click();
-  await page.getByRole("link", { name: "Show the fleet" }).click();
+  await page.getByRole("link", { name: "Show the project" }).click();
   await expect(page.locator(".tile b")).toHaveText([/job/]);
 
   await test.step("an outdated plan is refused", async () => {
@@ -48,7 +48,7 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
 
     await web.button("Show plan").click();
     await expect(web.row("Plan", "job")).toContainText("vcpus");
-    await cluster.run("deploy --down --fleet shop --yes");
+    await cluster.run("deploy --down --project shop --yes");
     await web.button("Deploy").click();
     await expect(page.getByRole("alert")).toContainText("the plan has changed");
     expect(await cluster.run("vm list -o name")).toBe("other");

@@ -82,7 +82,7 @@ test("pictures", async ({ page, web, cluster }) => {
   await shoot("drain");
   await web.button("Cancel").click();
   await web.go("create/file");
-  await web.fill({ "Compose file or spec file": compose, Fleet: "shop" });
+  await web.fill({ "Compose file or spec file": compose, Project: "shop" });
   await web.button("Show plan").click();
   await expect(web.row("Plan", "app")).toBeVisible();
   await shoot("deploy");

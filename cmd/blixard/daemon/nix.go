@@ -42,7 +42,7 @@ func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeR
 		return nil, errNoNix
 	}
 	selection := nix.Selection{Only: req.Selection.GetOnly(), Skip: req.Selection.GetSkip()}
-	fleet, err := live.builder.Evaluate(ctx, flake, selection, func(digest string) (io.ReadCloser, error) {
+	project, err := live.builder.Evaluate(ctx, flake, selection, func(digest string) (io.ReadCloser, error) {
 		if err := d.store.Ensure(ctx, d.server.Hosts, &logv1.ArtifactSource{Artifact: flake.GetPacked(), Addresses: req.Addresses}); err != nil {
 			return nil, err
 		}
@@ -51,8 +51,8 @@ func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeR
 	if err != nil {
 		return nil, err
 	}
-	vms, err := FlakeVMs(flake, fleet)
-	results := []*blixardv1.EvaluateFlakeResponse{{Fleet: fleet.Name, Skipped: fleet.Skipped, Unreadable: fleet.Unreadable}}
+	vms, err := FlakeVMs(flake, project)
+	results := []*blixardv1.EvaluateFlakeResponse{{Project: project.Name, Skipped: project.Skipped, Unreadable: project.Unreadable}}
 	for _, vm := range vms {
 		results = append(results, &blixardv1.EvaluateFlakeResponse{Vm: vm})
 	}
@@ -60,11 +60,11 @@ func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeR
 }
 
 // FlakeVMs returns the specs of the VMs of an evaluated flake.
-func FlakeVMs(flake *logv1.Flake, fleet *nix.Fleet) (list []*blixardv1.FlakeVM, err error) {
-	for _, vm := range fleet.VMs {
+func FlakeVMs(flake *logv1.Flake, project *nix.Project) (list []*blixardv1.FlakeVM, err error) {
+	for _, vm := range project.VMs {
 		f := &logv1.Flake{From: flake.From, Attribute: vm.Attribute, StorePath: vm.StorePath}
-		if fleet.LockedRef != "" {
-			f.From = &logv1.Flake_Ref{Ref: fleet.LockedRef}
+		if project.LockedRef != "" {
+			f.From = &logv1.Flake_Ref{Ref: project.LockedRef}
 		}
 		if f.Config, err = vm.Config.Record(); err != nil {
 			return nil, fmt.Errorf("the VM %s: %w", vm.Name, err)

@@ -22,8 +22,8 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// shopFleet is testdata/shop on three hosts, and its customer at the floating address.
-type shopFleet struct {
+// shopProject is testdata/shop on three hosts, and its customer at the floating address.
+type shopProject struct {
 	*database
 	dir       string
 	lastOrder atomic.Int64
@@ -32,7 +32,7 @@ type shopFleet struct {
 
 func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	s := startShopFleet(t)
+	s := startShopProject(t)
 	s.deployVersion("1", true)
 	s.Eventually(bootTimeout, "the shop answers", func() error { _, err := s.request("/setup", time.Minute); return err })
 	if hosts := map[*Node]bool{s.HostOf("app-1"): true, s.HostOf("app-2"): true, s.HostOf("app-3"): true}; len(hosts) != 3 {
@@ -86,11 +86,11 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	t.Logf("checked %d confirmed orders", count)
 }
 
-func startShopFleet(t *testing.T) *shopFleet {
+func startShopProject(t *testing.T) *shopProject {
 	if _, err := exec.LookPath("buildah"); err != nil {
 		t.Skip("there is no buildah: run scripts/setup --slow")
 	}
-	s := &shopFleet{database: startMachines(t, &logv1.Settings{}, "postgres:17", "nginx"), dir: t.TempDir()}
+	s := &shopProject{database: startMachines(t, &logv1.Settings{}, "postgres:17", "nginx"), dir: t.TempDir()}
 	orPanic(0, os.CopyFS(s.dir, os.DirFS("testdata/shop")))
 	build := exec.Command("go", "build", "-o", filepath.Join(s.dir, "app/app"), "./testdata/shop/app")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -105,7 +105,7 @@ func startShopFleet(t *testing.T) *shopFleet {
 }
 
 // runLong runs a command that waits for several guests, and returns its output.
-func (s *shopFleet) runLong(succeeds bool, args ...string) string {
+func (s *shopProject) runLong(succeeds bool, args ...string) string {
 	s.t.Helper()
 	r := runAndCapture(s.t, s.Command(s.t.Context(), append(args, "--timeout", "10m")...), "")
 	if s.t.Logf("blixard %s: %v", strings.Join(args, " "), r); (r.code == 0) != succeeds {
@@ -114,14 +114,14 @@ func (s *shopFleet) runLong(succeeds bool, args ...string) string {
 	return r.out + r.err
 }
 
-func (s *shopFleet) deployVersion(version string, succeeds bool) string {
+func (s *shopProject) deployVersion(version string, succeeds bool) string {
 	s.t.Helper()
 	orPanic(0, os.WriteFile(filepath.Join(s.dir, "app/version"), []byte(version), 0o644))
 	return s.runLong(succeeds, "deploy", "--yes", "-f", filepath.Join(s.dir, "compose.yaml"))
 }
 
 // request returns the words of an answer. The first one is REPLICA/VERSION. No request is repeated.
-func (s *shopFleet) request(path string, timeout time.Duration) ([]string, error) {
+func (s *shopProject) request(path string, timeout time.Duration) ([]string, error) {
 	dial := func(_ context.Context, network, to string) (net.Conn, error) {
 		return s.client.Dial(network, nil, to, timeout)
 	}
@@ -138,7 +138,7 @@ func (s *shopFleet) request(path string, timeout time.Duration) ([]string, error
 	return strings.Fields(string(body)), err
 }
 
-func (s *shopFleet) placeOrder(timeout time.Duration) error {
+func (s *shopProject) placeOrder(timeout time.Duration) error {
 	id := fmt.Sprint(s.lastOrder.Add(1))
 	_, err := s.request("/orders/"+id, timeout)
 	if err == nil {
@@ -148,7 +148,7 @@ func (s *shopFleet) placeOrder(timeout time.Duration) error {
 }
 
 // expectVersion checks that all three replicas answer, and only with one version.
-func (s *shopFleet) expectVersion(version string) {
+func (s *shopProject) expectVersion(version string) {
 	s.t.Helper()
 	seen := map[string]bool{}
 	for range 100 {

@@ -38,7 +38,7 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
 	c := startNixCluster(t, 3, ownStores(t), restartLease)
 	flake := func(options, shares string) string {
-		return c.fleetFlake(`blixard.vms.roamer = { `+options+` }; nixosConfigurations.roamer = guest { microvm = { shares = [ `+shares+` ];
+		return c.projectFlake(`blixard.vms.roamer = { `+options+` }; nixosConfigurations.roamer = guest { microvm = { shares = [ `+shares+` ];
 			volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } { image = "fs.img"; size = 16; fsType = "ext4"; } ]; }; };`, append(boot, "disk=64")...)
 	}
 	var r *roamer

@@ -30,10 +30,10 @@ func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
-	good := c.fleetFlake(guestLine("a", "booted", "")+guestLine("b", "booted", ""), sleepingLines...)
+	good := c.projectFlake(guestLine("a", "booted", "")+guestLine("b", "booted", ""), sleepingLines...)
 	c.mustPrint([]string{"a has booted on n1. b has booted on n1."}, "deploy", "-y", good)
 
-	bad := c.fleetFlake(guestLine("a", "emergency", "")+guestLine("b", "emergency", ""), sleepingLines...)
+	bad := c.projectFlake(guestLine("a", "emergency", "")+guestLine("b", "emergency", ""), sleepingLines...)
 	c.Fails(failure.ExitError, []string{
 		"VM a has not booted", "data.mount", "| [FAILED] Failed to mount /data.\n", "| You are in emergency mode.",
 		"a was rolled back to generation 1, and has booted on n1.", "b was not restarted, and has its earlier spec again",
@@ -47,7 +47,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot string) string {
-		return c.fleetFlake(guestLine("db", boot, writableVolume)+guestLine("web", boot, ""), sleepingLines...)
+		return c.projectFlake(guestLine("db", boot, writableVolume)+guestLine("web", boot, ""), sleepingLines...)
 	}
 	good, bad := flake("booted"), flake("emergency")
 	c.Must("deploy", "-y", good)
@@ -71,7 +71,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 
 	// A new VM is checked before any other restarts, whatever its name.
 	c.Fails(failure.ExitError, []string{"The deploy has stopped at z", "db was not restarted"}, "deploy", "-y",
-		c.fleetFlake(guestLine("db", "degraded", writableVolume)+guestLine("z", "emergency", ""), sleepingLines...))
+		c.projectFlake(guestLine("db", "degraded", writableVolume)+guestLine("z", "emergency", ""), sleepingLines...))
 	c.mustPrint([]string{"web has started on n1; its boot was not checked."}, "deploy", "-y", bad, "--only", "web", "--no-boot-check")
 }
 
@@ -80,7 +80,7 @@ func TestDeployRemembersFailure(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot string) string {
-		return c.fleetFlake(guestLine("db1", boot, writableVolume)+guestLine("db2", boot, writableVolume), sleepingLines...)
+		return c.projectFlake(guestLine("db1", boot, writableVolume)+guestLine("db2", boot, writableVolume), sleepingLines...)
 	}
 	good, degraded := flake("booted"), flake("degraded")
 	c.Must("deploy", "-y", good)
@@ -97,7 +97,7 @@ func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot, settings string) string {
-		return c.fleetFlake(guestLine("a", boot, "")+"blixard.vms.a = {"+settings+"};", sleepingLines...)
+		return c.projectFlake(guestLine("a", boot, "")+"blixard.vms.a = {"+settings+"};", sleepingLines...)
 	}
 	c.Fails(failure.ExitError, []string{"has ended before it has booted"}, "deploy", "-y", flake("ends", `restartPolicy = "on-failure";`))
 	if r := c.Fails(failure.ExitError, []string{"emergency mode"}, "deploy", "-y", flake("emergency", "")); strings.Contains(r.err, "rolled back") {
@@ -113,7 +113,7 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot, microvm string) string {
-		return c.fleetFlake(guestLine("a", boot, microvm), sleepingLines...)
+		return c.projectFlake(guestLine("a", boot, microvm), sleepingLines...)
 	}
 	c.Must("deploy", "-y", flake("booted", ""))
 	const back = "a was rolled back to generation"
@@ -131,20 +131,20 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 2)
-	const shop = `blixard.fleet = "shop";`
+	const shop = `blixard.project = "shop";`
 	port := func(name string) string {
 		return guestLine(name, "booted", `forwardPorts = [ { from = "host"; proto = "tcp"; host = { address = ""; port = 1; }; guest.port = 1; } ];`)
 	}
 	// Each of these fits alone.
 	c.Fails(failure.ExitConflict, []string{"cannot deploy the VM", "nothing was changed", "port 1/tcp", "--skip"},
-		"deploy", "-y", c.fleetFlake(shop+port("a")+port("b")+port("c"), sleepingLines...))
-	c.Fails(failure.ExitConflict, []string{"zone=moon"}, "deploy", "-y", c.fleetFlake(port("a"), sleepingLines...), "--on", "zone=moon", "--dry-run")
+		"deploy", "-y", c.projectFlake(shop+port("a")+port("b")+port("c"), sleepingLines...))
+	c.Fails(failure.ExitConflict, []string{"zone=moon"}, "deploy", "-y", c.projectFlake(port("a"), sleepingLines...), "--on", "zone=moon", "--dry-run")
 	if names := c.Must("vm", "list", "-o", "name"); names != "" {
 		t.Fatalf("the refused deploys have created %q", names)
 	}
 
 	a, b, old := guestLine("a", "booted", ""), guestLine("b", "booted", ""), guestLine("old", "booted", "")
-	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", "-y", c.fleetFlake(shop+a+b+old, sleepingLines...)), -1)
+	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", "-y", c.projectFlake(shop+a+b+old, sleepingLines...)), -1)
 	if len(planned) != 3 || planned[0][2] == planned[1][2] {
 		t.Fatalf("the plan has the hosts %q", planned)
 	}
@@ -154,13 +154,13 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 		}
 	}
 
-	crosvm := c.fleetFlake(shop+a+guestLine("b", "booted", `hypervisor = "crosvm";`), sleepingLines...)
+	crosvm := c.projectFlake(shop+a+guestLine("b", "booted", `hypervisor = "crosvm";`), sleepingLines...)
 	c.Fails(failure.ExitConflict, []string{"crosvm", "--skip NAME"}, "deploy", "-y", crosvm)
 	c.Fails(failure.ExitNotFound, []string{`"odl"`}, "deploy", "-y", crosvm, "--skip", "b,odl", "--prune")
 	c.Fails(failure.ExitUsage, []string{"--only needs"}, "deploy", "-y", crosvm, "--only", "", "--prune")
 	c.mustPrint([]string{"a unchanged b skipped old skipped Nothing to change."}, "deploy", "-y", crosvm, "--only", "a", "--prune")
 	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", crosvm, "--skip", "b", "--skip", "old", "--prune")
-	broken := c.fleetFlake(shop+a+`nixosConfigurations.host = throw "typo";`, sleepingLines...)
+	broken := c.projectFlake(shop+a+`nixosConfigurations.host = throw "typo";`, sleepingLines...)
 	c.mustPrint([]string{"b skipped old skipped Nothing to change."}, "deploy", "-y", broken, "--skip", "host")
 	c.Fails(failure.ExitError, []string{"typo"}, "deploy", "-y", broken, "--only", "b")
 	c.Fails(failure.ExitError, []string{"nixosConfigurations.host can't be evaluated"}, "deploy", "-y", broken, "--skip", "host", "--prune")

@@ -55,7 +55,7 @@ func TestSystemdReportsItsBootToDeploy(t *testing.T) {
 		putFile(t, filepath.Join(dir, tc.name), archive.String())
 		guests += guestLine(tc.name, "guest", "")
 	}
-	flake := c.fleetFlake(guests, append(bootingLines(t), "initrd="+dir+"/${BLIXARD_NAME:-}")...)
+	flake := c.projectFlake(guests, append(bootingLines(t), "initrd="+dir+"/${BLIXARD_NAME:-}")...)
 	for _, tc := range cases {
 		args := []string{"deploy", "-y", flake, "--only", tc.name}
 		if tc.name == "initrd-only" {

@@ -19,11 +19,11 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// fleetFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
-func (c *nixCluster) fleetFlake(outputs string, lines ...string) string {
+// projectFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
+func (c *nixCluster) projectFlake(outputs string, lines ...string) string {
 	c.t.Helper()
 	dir := strings.TrimSuffix(c.writeFlake("one", lines...), "#packed")
-	if err := os.WriteFile(filepath.Join(dir, "fleet.nix"), []byte("guest: {\n"+outputs+"\n}\n"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "project.nix"), []byte("guest: {\n"+outputs+"\n}\n"), 0o644); err != nil {
 		c.t.Fatal(err)
 	}
 	return dir
@@ -55,7 +55,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 3)
 	const (
-		shop = `blixard = { fleet = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
+		shop = `blixard = { project = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
 		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; } ]; }; };`
 		mail = `nixosConfigurations.host.config.microvm.vms.mail.config = guest { packages = [ "nginx-1.28.0" "zlib-1.3" ]; };`
 		old  = `nixosConfigurations.old = guest { };`
@@ -66,7 +66,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 			t.Fatalf("generations and starts: %s, want %s", got, want)
 		}
 	}
-	first := c.fleetFlake(shop+db+mail+old, sleepingLines...)
+	first := c.projectFlake(shop+db+mail+old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
 	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", "-y", first)
@@ -78,20 +78,20 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	expectStarts("db 1/1, mail 1/1, manual 1/1")
 
 	newMail := strings.Replace(mail, `"nginx-1.28.0"`, `"nginx-1.28.1" "curl-8.1"`, 1)
-	second := c.fleetFlake(shop+db+newMail, sleepingLines...)
+	second := c.projectFlake(shop+db+newMail, sleepingLines...)
 	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", "-y", second)
 	expectStarts("db 1/1, mail 2/2, manual 1/1")
 	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
 	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")
 
-	other := c.fleetFlake(old, sleepingLines...)
+	other := c.projectFlake(old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", "-y", other, "--prune")
-	c.Fails(failure.ExitConflict, []string{"old belongs to the fleet shop"}, "deploy", "-y", other, "--fleet", "blog")
-	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", "-y", c.fleetFlake(`nixosConfigurations.manual = guest { };`))
-	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", "--prune", c.fleetFlake(`blixard.fleet = "blog";`))
+	c.Fails(failure.ExitConflict, []string{"old belongs to the project shop"}, "deploy", "-y", other, "--project", "blog")
+	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", "-y", c.projectFlake(`nixosConfigurations.manual = guest { };`))
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", "--prune", c.projectFlake(`blixard.project = "blog";`))
 
 	// One failed build keeps all VMs as they are, also the one to be pruned.
-	broken := c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleepingLines...)
+	broken := c.projectFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleepingLines...)
 	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", "-y", broken, "--prune")
 	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", "-y", second, "--prune")
 	expectStarts("db 3/1, mail 4/2, manual 1/1")
@@ -99,7 +99,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 		t.Errorf("after --prune: %q", names)
 	}
 
-	c.Must("deploy", "-y", c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
+	c.Must("deploy", "-y", c.projectFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
 	state := orPanic(stateOf(testContext(t), c.Client()))
 	var ordered time.Time
 	state.Events(0, func(e *logv1.Event) bool {
@@ -118,7 +118,7 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1, ownStores(t))
 	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
-	remote := filepath.Dir(c.fleetFlake(web, sleepingLines...))
+	remote := filepath.Dir(c.projectFlake(web, sleepingLines...))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		archive := tar.NewWriter(w)
 		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
@@ -142,7 +142,7 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	}
 
 	c.takeCalls(c.Node(1))
-	local := c.fleetFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
+	local := c.projectFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
 	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
 		cmd := c.Command(t.Context(), "deploy", "-y", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
 		cmd.Env = append(cmd.Env, c.nixEnv()...)
@@ -177,7 +177,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 			n.Env = append(n.Env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
 		}
 	})
-	deploy := []string{"deploy", "-y", c.fleetFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
+	deploy := []string{"deploy", "-y", c.projectFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
 	put("microvm@db.service", "ActiveState=active\n")
 	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
 	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")

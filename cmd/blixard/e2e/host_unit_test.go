@@ -31,8 +31,8 @@ func runMatrixNix(t *testing.T, args ...string) []byte {
 	return out
 }
 
-// writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
-func writeFleetFlake(t *testing.T) string {
+// writeProjectFlake returns a directory with testdata/project-flake and the real inputs.
+func writeProjectFlake(t *testing.T) string {
 	work := os.Getenv("BLIXARD_NIX_WORK")
 	if work == "" {
 		t.Skip("scripts/nix-matrix runs this test")
@@ -44,7 +44,7 @@ func writeFleetFlake(t *testing.T) string {
 		}
 		return string(b)
 	}
-	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(read("../../../testdata/fleet-flake/flake.nix"), func(name string) string {
+	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(read("../../../testdata/project-flake/flake.nix"), func(name string) string {
 		if name == "@blixard@" {
 			return "path:" + strings.TrimSpace(string(runMatrixNix(t, "store", "add", "--name", "source", "../../../nixflake/modules")))
 		}
@@ -63,7 +63,7 @@ func TestMatrixShareServersAreFound(t *testing.T) {
 		Context []string
 	}
 	if err := json.Unmarshal(runMatrixNix(t, "eval", "--json",
-		"path:"+writeFleetFlake(t)+"#nixosConfigurations.host.config.microvm.vms.mail.config.config.microvm.binScripts.virtiofsd-run",
+		"path:"+writeProjectFlake(t)+"#nixosConfigurations.host.config.microvm.vms.mail.config.config.microvm.binScripts.virtiofsd-run",
 		"--apply", "s: { text = s; context = builtins.attrNames (builtins.getContext s); }"), &script); err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func TestMatrixShareServersAreFound(t *testing.T) {
 
 // The test has no systemd, so it creates the mount namespace of the unit itself.
 func TestMatrixHostUnitServesAShare(t *testing.T) {
-	host := "path:" + writeFleetFlake(t) + "#nixosConfigurations.host.config"
+	host := "path:" + writeProjectFlake(t) + "#nixosConfigurations.host.config"
 	var unit struct {
 		User, ProtectSystem, Text, Path, Programs    string
 		ReadWritePaths, DeviceAllow, Trusted, Groups []string

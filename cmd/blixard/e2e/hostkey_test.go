@@ -48,7 +48,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 		}
 		return c.HostOf("web")
 	}
-	c.Must("vm", "create", "web", "--flake", c.fleetFlake(`nixosConfigurations.web = guest { };`, boot...))
+	c.Must("vm", "create", "web", "--flake", c.projectFlake(`nixosConfigurations.web = guest { };`, boot...))
 	first := expectKey()
 	c.Must("vm", "migrate", "web", "--offline")
 	if expectKey() == first {

@@ -18,14 +18,14 @@ func TestRolloutOfFlakeReplicasLeavesDisksBehind(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(replicas int, microvm string) string {
-		return c.fleetFlake(fmt.Sprintf(`blixard = { fleet = "shop"; vms.db.replicas = %d; };`, replicas)+guestLine("db", "booted", writableVolume+microvm),
+		return c.projectFlake(fmt.Sprintf(`blixard = { project = "shop"; vms.db.replicas = %d; };`, replicas)+guestLine("db", "booted", writableVolume+microvm),
 			"boots=no", "marks=yes")
 	}
 	c.mustPrint([]string{"db-1 has booted on n1. db-2 has booted on n1."}, "deploy", flake(2, ""))
 	c.mustPrint([]string{"2 replicas, one at a time"}, "deploy", "-y", flake(2, "mem = 128;"))
-	c.Must("deploy", "--rollback", "--fleet", "shop")
+	c.Must("deploy", "--rollback", "--project", "shop")
 	c.mustPrint([]string{"db changed replicas 2 → 1 delete 1; its disks are left behind"}, "deploy", "-y", flake(1, ""))
-	c.Must("deploy", "--down", "--volumes", "-y", "--fleet", "shop")
+	c.Must("deploy", "--down", "--volumes", "-y", "--project", "shop")
 	if left := c.Must("disk", "list", "--left"); !strings.Contains(left, "db-2") || strings.Contains(left, "db-1") {
 		t.Errorf("the left-behind disks:\n%s", left)
 	}
@@ -51,7 +51,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 
 	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
 	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
-	flake := c.fleetFlake(fmt.Sprintf(`blixard = { fleet = "shop";
+	flake := c.projectFlake(fmt.Sprintf(`blixard = { project = "shop";
 			vms.db.interfaces = [ { mac = %q; address = "%s"; ports = [ { hostPort = 8000; guestPort = 8; } ]; } ]; };
 		nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } ]; };`, mac, gateway.Next()),
 		append(bootingLines(t), "disk=64",
@@ -98,7 +98,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	}
 	t.Logf("All %d confirmed records are there. Time without service: %.1f s", confirmed, silence.Seconds())
 
-	c.Must("deploy", "--down", "--fleet", "shop", "-y")
+	c.Must("deploy", "--down", "--project", "shop", "-y")
 	c.Eventually(time.Minute, "the disk with copies is left behind", func() error {
 		if r := c.Run("disk", "list", "--left"); !strings.Contains(r.out, "db.") {
 			return fmt.Errorf("%v", r)

@@ -37,7 +37,7 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	c.Fails(failure.ExitWouldChange, nil, "deploy", dir, "--dry-run", "--exit-code")
 	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", dir)
 	c.Prints([]string{`"changes": false`, `"name": "web-2"`}, "deploy", dir, "--dry-run", "--exit-code", "-o", "json")
-	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--fleet", "shop")
+	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--project", "shop")
 
 	writeWorkers(t, dir, "bad", 2)
 	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to generation 1"}, "deploy", dir))
@@ -45,15 +45,15 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"has no live share"}, "vm", "unshare", "web-1")
 
 	c.mustPrint([]string{"shop-data is no longer used, and is kept", "web-2 deleted"}, "deploy", dir, "--down")
-	c.Fails(failure.ExitConflict, []string{"shop-data is deleted", "--yes"}, "deploy", "--fleet", "shop", "--down", "--volumes")
-	c.Must("deploy", "--fleet", "shop", "--down", "--volumes", "--yes")
+	c.Fails(failure.ExitConflict, []string{"shop-data is deleted", "--yes"}, "deploy", "--project", "shop", "--down", "--volumes")
+	c.Must("deploy", "--project", "shop", "--down", "--volumes", "--yes")
 	c.expectOutput(`^$`, "volume", "list", "-o", "name")
 }
 
 func TestRolloutWithoutItsLockChangesNothing(t *testing.T) {
 	t.Parallel()
 	api, ctx := startCluster(t, 1).Client().API, testContext(t)
-	id := orPanic(api.Session.CreateSession(ctx, &blixardv1.CreateSessionRequest{Lock: "fleet/shop"})).Id
+	id := orPanic(api.Session.CreateSession(ctx, &blixardv1.CreateSessionRequest{Lock: "project/shop"})).Id
 	orPanic(api.Volume.CreateVolume(client.IfSession(ctx, id), &blixardv1.CreateVolumeRequest{Name: "a", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}))
 	orPanic(api.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id}))
 	if _, err := api.Volume.DeleteVolume(client.IfSession(ctx, id), &blixardv1.DeleteVolumeRequest{Name: "a"}); err == nil {
@@ -90,10 +90,10 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	writeWorkers(t, blog, "one", 1)
 	c.Must("deploy", dir)
 	c.Must("deploy", blog)
-	c.expectOutput(`^blog-web-1\n$`, "ps", "-q", "--fleet", "blog")
+	c.expectOutput(`^blog-web-1\n$`, "ps", "-q", "--project", "blog")
 	following, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
-	follower := c.Command(following, "logs", "-f", "--fleet", "shop")
+	follower := c.Command(following, "logs", "-f", "--project", "shop")
 	lines := bufio.NewScanner(orPanic(follower.StdoutPipe()))
 	orPanic(0, follower.Start())
 
@@ -103,7 +103,7 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	c.Await("web-1", time.Minute, "is updated", runsGeneration(2))
 	orPanic(0, killed.Process.Kill())
 	_ = killed.Wait()
-	c.Fails(failure.ExitConflict, []string{"has the lock fleet/shop"}, "deploy", dir, "--timeout", "3s")
+	c.Fails(failure.ExitConflict, []string{"has the lock project/shop"}, "deploy", dir, "--timeout", "3s")
 	c.mustPrint([]string{"web changed process.env.V"}, "deploy", dir, "--timeout", "3m")
 	c.expectStarts("web-1 2/2, web-2 2/2, web-3 2/2", "web-1", "web-2", "web-3")
 	c.mustPrint([]string{"3 replicas, one at a time"}, "deploy", dir, "--rollback")
@@ -154,7 +154,7 @@ func TestComposeCommandsOnTerminal(t *testing.T) {
 	deploy("one", "", failure.ExitError)
 	c.expectOutput(`^$`, "ps", "-aq")
 	deploy("one", "y", 0)
-	logs := open("logs", "-f", "--fleet", "shop")
+	logs := open("logs", "-f", "--project", "shop")
 	deploy("two", "y", 0)
 	logs.expect("", `web-2.* version two`)
 	deploy("bad", "y", failure.ExitError)
@@ -162,7 +162,7 @@ func TestComposeCommandsOnTerminal(t *testing.T) {
 	logs.expect("", `web-1.* version bad`)
 	deploy("bad", "y", 0, "--rollback")
 	logs.expect("", `web-1.* version two`)
-	c.expectOutput(`^web-\d\nweb-\d\n$`, "ps", "-q", "--fleet", "shop")
+	c.expectOutput(`^web-\d\nweb-\d\n$`, "ps", "-q", "--project", "shop")
 	deploy("two", "y", 0, "--down")
 	c.expectOutput(`^$`, "ps", "-aq")
 }

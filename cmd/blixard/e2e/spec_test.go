@@ -53,6 +53,6 @@ func TestPrintedSpecsAreAccepted(t *testing.T) {
 func TestPrintedSpecOfAFlakeIsAccepted(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
-	c.Must("vm", "create", "web", "--no-wait", "--flake", c.fleetFlake("nixosConfigurations.web = guest { };", sleepingLines...)+"#web")
+	c.Must("vm", "create", "web", "--no-wait", "--flake", c.projectFlake("nixosConfigurations.web = guest { };", sleepingLines...)+"#web")
 	c.checkPrintedSpec("web")
 }

@@ -23,8 +23,8 @@ const (
 
 // DeployPlan describes what a deploy changes. 'blixard deploy -o json' prints it.
 type DeployPlan struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Fleet string                 `protobuf:"bytes,1,opt,name=fleet,proto3" json:"fleet,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Project string                 `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
 	// The deploy changes the cluster, or completes an earlier deploy.
 	Changes bool          `protobuf:"varint,2,opt,name=changes,proto3" json:"changes,omitempty"`
 	Items   []*DeployItem `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
@@ -70,9 +70,9 @@ func (*DeployPlan) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_deploy_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *DeployPlan) GetFleet() string {
+func (x *DeployPlan) GetProject() string {
 	if x != nil {
-		return x.Fleet
+		return x.Project
 	}
 	return ""
 }
@@ -204,10 +204,10 @@ var File_blixard_v1_deploy_proto protoreflect.FileDescriptor
 const file_blixard_v1_deploy_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/deploy.proto\x12\n" +
-	"blixard.v1\x1a\x13blixard/v1/vm.proto\"\xd4\x01\n" +
+	"blixard.v1\x1a\x13blixard/v1/vm.proto\"\xd8\x01\n" +
 	"\n" +
-	"DeployPlan\x12\x14\n" +
-	"\x05fleet\x18\x01 \x01(\tR\x05fleet\x12\x18\n" +
+	"DeployPlan\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\x18\n" +
 	"\achanges\x18\x02 \x01(\bR\achanges\x12,\n" +
 	"\x05items\x18\x03 \x03(\v2\x16.blixard.v1.DeployItemR\x05items\x12\x14\n" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\x14\n" +

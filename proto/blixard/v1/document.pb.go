@@ -87,7 +87,7 @@ type VMDocument struct {
 	Spec   *VMSpec           `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The number of VMs (default 1). Only for 'blixard deploy'.
 	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	// Other VMs of the fleet by name, each with the state that it must reach first. Only for 'blixard deploy'.
+	// Other VMs of the project by name, each with the state that it must reach first. Only for 'blixard deploy'.
 	DependsOn map[string]DependencyCondition `protobuf:"bytes,5,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=blixard.v1.DependencyCondition"`
 	// How the replicas are updated. Only for 'blixard deploy'.
 	UpdateConfig  *UpdateConfig `protobuf:"bytes,6,opt,name=update_config,json=updateConfig,proto3" json:"update_config,omitempty"`
@@ -240,7 +240,7 @@ func (x *UpdateConfig) GetNoRollback() bool {
 	return false
 }
 
-// VolumeDocument is a volume of a fleet.
+// VolumeDocument is a volume of a project.
 type VolumeDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the volume, unique in the cluster.
@@ -321,7 +321,7 @@ func (x *VolumeDocument) GetPerReplica() bool {
 	return false
 }
 
-// NetworkDocument is a network of a fleet.
+// NetworkDocument is a network of a project.
 type NetworkDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the network, unique in the cluster.
@@ -393,7 +393,7 @@ func (x *NetworkDocument) GetExternal() bool {
 	return false
 }
 
-// SecretDocument is a secret of a fleet. A spec file never contains the value.
+// SecretDocument is a secret of a project. A spec file never contains the value.
 type SecretDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the secret, unique in the cluster.
@@ -513,29 +513,29 @@ func (*SecretDocument_Environment) isSecretDocument_Source() {}
 
 func (*SecretDocument_External) isSecretDocument_Source() {}
 
-// FleetDocument names the fleet.
-type FleetDocument struct {
+// ProjectDocument names the project.
+type ProjectDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the fleet (default: that of the directory).
+	// The name of the project (default: that of the directory).
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FleetDocument) Reset() {
-	*x = FleetDocument{}
+func (x *ProjectDocument) Reset() {
+	*x = ProjectDocument{}
 	mi := &file_blixard_v1_document_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FleetDocument) String() string {
+func (x *ProjectDocument) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FleetDocument) ProtoMessage() {}
+func (*ProjectDocument) ProtoMessage() {}
 
-func (x *FleetDocument) ProtoReflect() protoreflect.Message {
+func (x *ProjectDocument) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_document_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -547,12 +547,12 @@ func (x *FleetDocument) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FleetDocument.ProtoReflect.Descriptor instead.
-func (*FleetDocument) Descriptor() ([]byte, []int) {
+// Deprecated: Use ProjectDocument.ProtoReflect.Descriptor instead.
+func (*ProjectDocument) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_document_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *FleetDocument) GetName() string {
+func (x *ProjectDocument) GetName() string {
 	if x != nil {
 		return x.Name
 	}
@@ -614,8 +614,8 @@ const file_blixard_v1_document_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"#\n" +
-	"\rFleetDocument\x12\x12\n" +
+	"\x06source\"%\n" +
+	"\x0fProjectDocument\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name*\xa3\x01\n" +
 	"\x13DependencyCondition\x12$\n" +
 	" DEPENDENCY_CONDITION_UNSPECIFIED\x10\x00\x12 \n" +
@@ -644,7 +644,7 @@ var file_blixard_v1_document_proto_goTypes = []any{
 	(*VolumeDocument)(nil),      // 3: blixard.v1.VolumeDocument
 	(*NetworkDocument)(nil),     // 4: blixard.v1.NetworkDocument
 	(*SecretDocument)(nil),      // 5: blixard.v1.SecretDocument
-	(*FleetDocument)(nil),       // 6: blixard.v1.FleetDocument
+	(*ProjectDocument)(nil),     // 6: blixard.v1.ProjectDocument
 	nil,                         // 7: blixard.v1.VMDocument.LabelsEntry
 	nil,                         // 8: blixard.v1.VMDocument.DependsOnEntry
 	nil,                         // 9: blixard.v1.VolumeDocument.LabelsEntry

@@ -141,9 +141,9 @@ func (x *VMSelection) GetSkip() []string {
 // EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat.
 type EvaluateFlakeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The output blixard.fleet of the flake.
-	Fleet string   `protobuf:"bytes,1,opt,name=fleet,proto3" json:"fleet,omitempty"`
-	Vm    *FlakeVM `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The output blixard.project of the flake.
+	Project string   `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	Vm      *FlakeVM `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
 	// The names of the VMs that the selection leaves out.
 	Skipped []string `protobuf:"bytes,20,rep,name=skipped,proto3" json:"skipped,omitempty"`
 	// The nixosConfigurations that the selection leaves out, and that can't be evaluated. They may
@@ -183,9 +183,9 @@ func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *EvaluateFlakeResponse) GetFleet() string {
+func (x *EvaluateFlakeResponse) GetProject() string {
 	if x != nil {
-		return x.Fleet
+		return x.Project
 	}
 	return ""
 }
@@ -417,9 +417,9 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
 	"\vVMSelection\x12\x12\n" +
 	"\x04only\x18\x01 \x03(\tR\x04only\x12\x12\n" +
-	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x8c\x01\n" +
-	"\x15EvaluateFlakeResponse\x12\x14\n" +
-	"\x05fleet\x18\x01 \x01(\tR\x05fleet\x12#\n" +
+	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x90\x01\n" +
+	"\x15EvaluateFlakeResponse\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12#\n" +
 	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x18\n" +
 	"\askipped\x18\x14 \x03(\tR\askipped\x12\x1e\n" +
 	"\n" +

@@ -69,7 +69,7 @@ func (x *Session) GetId() uint64 {
 type CreateSessionRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// A name such as fleet/shop that only one session has at a time, with the syntax of a label.
+	// A name such as project/shop that only one session has at a time, with the syntax of a label.
 	// ALREADY_EXISTS: another session has it.
 	Lock          string `protobuf:"bytes,2,opt,name=lock,proto3" json:"lock,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -466,7 +466,7 @@ type VMSpec struct {
 	CpuShares uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	// Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
 	Secrets []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// Makes the VM a replica of a service: NAME, or FLEET/NAME. NAME and the VM's aliases have one address
+	// Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
 	// in each of its networks. That address and the published ports lead to the healthy replicas.
 	Service       string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -2085,8 +2085,8 @@ type ListVMsRequest struct {
 	HostPort uint32 `protobuf:"varint,6,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	// The number of ports from host_port of which one is enough (default 1).
 	HostPortCount uint32 `protobuf:"varint,7,opt,name=host_port_count,json=hostPortCount,proto3" json:"host_port_count,omitempty"`
-	// Only VMs with this value of the annotation blixard/fleet.
-	Fleet         string `protobuf:"bytes,8,opt,name=fleet,proto3" json:"fleet,omitempty"`
+	// Only VMs with this value of the annotation blixard/project.
+	Project       string `protobuf:"bytes,8,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2170,9 +2170,9 @@ func (x *ListVMsRequest) GetHostPortCount() uint32 {
 	return 0
 }
 
-func (x *ListVMsRequest) GetFleet() string {
+func (x *ListVMsRequest) GetProject() string {
 	if x != nil {
-		return x.Fleet
+		return x.Project
 	}
 	return ""
 }
@@ -4352,7 +4352,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xcc\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xd0\x02\n" +
 	"\x0eListVMsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -4361,8 +4361,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1b\n" +
 	"\thost_port\x18\x06 \x01(\rR\bhostPort\x12&\n" +
-	"\x0fhost_port_count\x18\a \x01(\rR\rhostPortCount\x12\x14\n" +
-	"\x05fleet\x18\b \x01(\tR\x05fleet\x1a9\n" +
+	"\x0fhost_port_count\x18\a \x01(\rR\rhostPortCount\x12\x18\n" +
+	"\aproject\x18\b \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +

@@ -41,7 +41,7 @@ func (c converter) convertBuild() {
 		}
 	}
 	for _, s := range in.Secrets {
-		id, secret := filepath.Base(cmp.Or(s.Target, s.Source)), c.project.Secrets[s.Source]
+		id, secret := filepath.Base(cmp.Or(s.Target, s.Source)), c.model.Secrets[s.Source]
 		if strings.ContainsAny(id, "=,\"\n") || bool(secret.External) {
 			c.allow(c.at("build", "secrets", s.Source), id, "use a plain name, and a secret with file or environment")
 		}

@@ -60,7 +60,7 @@ func TestKeysEqualComposeSchema(t *testing.T) {
 }
 
 func TestPastedComposeUsesNothingLocal(t *testing.T) {
-	load := func(text string) (*specfile.Fleet, error) {
+	load := func(text string) (*specfile.Project, error) {
 		return Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
 	}
 	f, err := load("services: {a: {image: a, environment: [PATH, 'B=${PATH}']}}")

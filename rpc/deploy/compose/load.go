@@ -1,4 +1,4 @@
-// Package compose reads compose files into a [specfile.Fleet].
+// Package compose reads compose files into a [specfile.Project].
 //
 // compose-go interpolates, merges and validates the files. This package adds two rules:
 //   - Each key is converted, reported as having no effect, or refused: see [Keys].
@@ -39,18 +39,18 @@ type mapping = map[string]any
 
 // A reader converts one project, and collects all its mistakes.
 type reader struct {
-	*specfile.Fleet
+	*specfile.Project
 	machine   specfile.Machine
-	project   *types.Project
+	model     *types.Project
 	documents []document
 	malformed map[string]error // the syntax errors of files, by their relative paths
 	includes  int
 	errors    specfile.Errors
 }
 
-// Load returns the fleet of a project. The error is [specfile.Errors].
-func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Fleet, error) {
-	r := &reader{Fleet: &specfile.Fleet{Dir: filepath.Dir(o.Files[0])}, machine: m, malformed: map[string]error{}}
+// Load returns the project that compose files describe. The error is [specfile.Errors].
+func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Project, error) {
+	r := &reader{Project: &specfile.Project{Dir: filepath.Dir(o.Files[0])}, machine: m, malformed: map[string]error{}}
 	defer r.captureWarnings()()
 	if err := r.loadProject(ctx, o); err != nil {
 		r.addLoadError(r.Relative(o.Files[0]), err)
@@ -59,10 +59,10 @@ func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Fleet, 
 	}
 	r.Sort()
 	r.Notes = slices.Compact(slices.Sorted(slices.Values(r.Notes)))
-	return r.Fleet, r.errors.Err()
+	return r.Project, r.errors.Err()
 }
 
-// DefaultName returns the name of a fleet in a directory.
+// DefaultName returns the name of a project in a directory.
 func DefaultName(dir string) string { return loader.NormalizeProjectName(filepath.Base(dir)) }
 
 func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
@@ -90,10 +90,10 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	options := &loader.Options{Profiles: o.Profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
 	options.SetProjectName(r.Name, true)
 	keys := escape(model).(mapping) // a copy, because the next call changes the model
-	if r.project, err = loader.ModelToProject(model, options, details); err != nil {
+	if r.model, err = loader.ModelToProject(model, options, details); err != nil {
 		return err
 	}
-	r.project, r.Inactive = r.project.WithoutUnnecessaryResources(), r.project.DisabledServiceNames()
+	r.model, r.Inactive = r.model.WithoutUnnecessaryResources(), r.model.DisabledServiceNames()
 	for _, name := range r.Inactive {
 		delete(keys["services"].(mapping), name)
 	}
@@ -261,7 +261,7 @@ var loggerMu sync.Mutex
 func (r *reader) captureWarnings() (restore func()) {
 	loggerMu.Lock()
 	logger := logrus.StandardLogger()
-	out, hooks := logger.Out, logger.ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {noteHook{r.Fleet}}})
+	out, hooks := logger.Out, logger.ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {noteHook{r.Project}}})
 	logger.SetOutput(io.Discard)
 	return func() {
 		logger.SetOutput(out)
@@ -270,7 +270,7 @@ func (r *reader) captureWarnings() (restore func()) {
 	}
 }
 
-type noteHook struct{ *specfile.Fleet }
+type noteHook struct{ *specfile.Project }
 
 func (noteHook) Levels() []logrus.Level { return []logrus.Level{logrus.WarnLevel} }
 

@@ -29,7 +29,7 @@ func (c converter) convertVolumes() {
 			c.allow(at, v.Type, "use the type volume, bind or tmpfs")
 		case v.Source != "":
 			c.spec.Volumes = append(c.spec.Volumes, &blixardv1.VolumeMount{
-				Volume: c.project.Volumes[v.Source].Name, Disk: fmt.Sprint("mount-", i), MountPoint: v.Target, ReadOnly: v.ReadOnly, NoCopy: noCopy})
+				Volume: c.model.Volumes[v.Source].Name, Disk: fmt.Sprint("mount-", i), MountPoint: v.Target, ReadOnly: v.ReadOnly, NoCopy: noCopy})
 		case v.ReadOnly || noCopy:
 			c.refuse(at, "an unnamed volume has no options", "name the volume")
 		default:
@@ -90,10 +90,10 @@ func (c converter) convertSecrets() {
 			Secret: name, Path: strings.TrimPrefix(target, "/run/secrets/"), Uid: f.UID, Gid: f.GID, Mode: fmt.Sprintf("%04o", f.Mode)})
 	}
 	for _, s := range c.in.Secrets {
-		mountSecret(c.project.Secrets[s.Source].Name, cmp.Or(s.Target, s.Source), c.fileOf(c.at("secrets", s.Source), types.FileReferenceConfig(s)))
+		mountSecret(c.model.Secrets[s.Source].Name, cmp.Or(s.Target, s.Source), c.fileOf(c.at("secrets", s.Source), types.FileReferenceConfig(s)))
 	}
 	for _, use := range c.in.Configs {
-		at, config, target := c.at("configs", use.Source), c.project.Configs[use.Source], path.Join("/", cmp.Or(use.Target, use.Source))
+		at, config, target := c.at("configs", use.Source), c.model.Configs[use.Source], path.Join("/", cmp.Or(use.Target, use.Source))
 		file := c.fileOf(at, types.FileReferenceConfig(use))
 		if config.External {
 			mountSecret(config.Name, target, file)

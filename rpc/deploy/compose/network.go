@@ -31,7 +31,7 @@ func (c converter) convertNetworks() {
 	slices.SortStableFunc(keys, func(a, b string) int { return cmp.Compare(config(b).GatewayPriority, config(a).GatewayPriority) })
 	var internal []*blixardv1.Interface // come last, because the first interface has the published ports
 	for _, key := range keys {
-		n, network := config(key), c.project.Networks[key]
+		n, network := config(key), c.model.Networks[key]
 		aliases := slices.DeleteFunc(append(c.otherNames(), n.Aliases...), func(name string) bool { return name == "" || name == in.Name })
 		i := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: network.Name}, Address: n.Ipv4Address, Mac: n.MacAddress,
 			Aliases: slices.Compact(slices.Sorted(slices.Values(aliases)))}
@@ -59,7 +59,7 @@ func (c converter) otherNames() []string {
 	if vmspec.ValidateName(c.in.Hostname) == nil {
 		names = append(names, c.in.Hostname)
 	}
-	for _, other := range c.project.Services {
+	for _, other := range c.model.Services {
 		for _, link := range other.Links {
 			if alias, ok := strings.CutPrefix(link, c.in.Name+":"); ok {
 				names = append(names, alias)

@@ -36,7 +36,7 @@ func (s scope) allow(at specfile.Position, value, alternative string, choices ..
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 func (r *reader) convertProject() {
-	p := r.project
+	p := r.model
 	if len(p.Services)+len(r.Inactive) == 0 {
 		r.refuse(r.locate("services"), "the file has no service", "add one, or use 'blixard deploy --down'")
 	}
@@ -127,7 +127,7 @@ func (s scope) readContent(c types.FileObjectConfig) []byte {
 		}
 		return content
 	}
-	content := cmp.Or(c.Content, s.project.Environment[c.Environment])
+	content := cmp.Or(c.Content, s.model.Environment[c.Environment])
 	if c.Environment != "" && content == "" {
 		s.errors.Add(s.at("environment"), errors.New("the variable "+c.Environment+" is not set"))
 	}

@@ -58,7 +58,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 	for _, from := range []struct {
 		scope
 		extensions types.Extensions
-	}{{s.within(), s.project.Extensions}, {s, in.Extensions}} {
+	}{{s.within(), s.model.Extensions}, {s, in.Extensions}} {
 		from.readExtension(from.extensions, spec, "copies", "hypervisor", "on_host_loss")
 		from.readExtension(from.extensions, image, "size")
 	}
@@ -93,13 +93,13 @@ func (c converter) convertImage() {
 
 func (c converter) convertVariables() {
 	own, env, labels := types.Mapping{}, types.Mapping{}, types.Mapping{}
-	for name, value := range c.in.Environment.Resolve(c.project.Environment.Resolve) {
+	for name, value := range c.in.Environment.Resolve(c.model.Environment.Resolve) {
 		if value != nil {
 			own[name] = *value
 		}
 	}
 	for _, file := range c.in.EnvFiles {
-		if err := c.readVariables(file, env, c.project.Environment.Clone().Merge(own)); bool(file.Required) || !errors.Is(err, fs.ErrNotExist) {
+		if err := c.readVariables(file, env, c.model.Environment.Clone().Merge(own)); bool(file.Required) || !errors.Is(err, fs.ErrNotExist) {
 			c.errors.Add(c.at("env_file", filepath.Base(file.Path)), err)
 		}
 	}
@@ -228,7 +228,7 @@ func (c converter) convertDeploy() {
 		}
 	}
 	for _, name := range sortedKeys(c.in.DependsOn) {
-		if on := c.in.DependsOn[name]; c.project.Services[name].Name != "" { // an optional one may be missing
+		if on := c.in.DependsOn[name]; c.model.Services[name].Name != "" { // an optional one may be missing
 			c.out.DependsOn = append(c.out.DependsOn,
 				specfile.Dependency{Service: name, Condition: specfile.Condition(on.Condition), Optional: !on.Required, Restart: on.Restart})
 		}

@@ -12,9 +12,9 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// Validate returns the mistakes that a cluster would find in a fleet of any source without reading its state.
+// Validate returns the mistakes that a cluster would find in a project of any source without reading its state.
 // The error is [specfile.Errors].
-func Validate(f *specfile.Fleet) error {
+func Validate(f *specfile.Project) error {
 	var list specfile.Errors
 	check := func(r specfile.Resource, spec proto.Message) {
 		if r.External {

@@ -1,6 +1,6 @@
 // Package rollout decides what a deploy changes, and in which order.
 //
-// [NewPlan] compares a fleet with the cluster. [Rollout.Next] turns the answer to one request into the next request.
+// [NewPlan] compares a project with the cluster. [Rollout.Next] turns the answer to one request into the next request.
 // Both use the messages of the public API. Package rpc/deploy sends the requests, and so does the simulator.
 //
 // A deploy stores its progress only in a [Record] on each VM, and writes it with the change that it describes.
@@ -13,9 +13,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Fleet is the state that a source describes.
-type Fleet struct {
-	// Name may be empty for a flake. Such a fleet consists only of the VMs of its services.
+// Project is the state that a source describes.
+type Project struct {
+	// Name may be empty for a flake. Such a project consists only of the VMs of its services.
 	Name     string
 	Services []*Service
 	Volumes  []Resource[*blixardv1.CreateVolumeRequest]
@@ -85,7 +85,7 @@ type Cluster struct {
 	Volumes  []*blixardv1.Volume
 	Networks []*blixardv1.Network
 	Secrets  []*blixardv1.Secret
-	// Generations has those of the fleet's VMs, by their names.
+	// Generations has those of the project's VMs, by their names.
 	Generations map[string][]*blixardv1.VMGeneration
 	// Images has the container images of the services that the cluster has, by their references.
 	Images map[string]*blixardv1.Image
@@ -96,11 +96,11 @@ type Cluster struct {
 // Options are the choices of the user.
 type Options struct {
 	Owner
-	// Down deletes the fleet, and Rollback undoes its last deploy. Both ignore Fleet.Services.
+	// Down deletes the project, and Rollback undoes its last deploy. Both ignore Project.Services.
 	Down, Rollback bool
-	// Prune deletes the VMs of services that the fleet no longer has.
+	// Prune deletes the VMs of services that the project no longer has.
 	Prune bool
-	// DeleteData deletes the disks of deleted VMs, and the volumes that the fleet no longer has.
+	// DeleteData deletes the disks of deleted VMs, and the volumes that the project no longer has.
 	DeleteData bool
 	// Copies replaces the number of copies of each service with data, unless it is 0.
 	Copies uint32
@@ -131,4 +131,4 @@ func refuse(next, format string, args ...any) error {
 }
 
 // Lock returns the lock of the session in which a deploy must read the cluster and send all changes.
-func Lock(fleet string) string { return fmt.Sprintf("fleet/%.57s", fleet) }
+func Lock(project string) string { return fmt.Sprintf("project/%.57s", project) }

@@ -17,9 +17,9 @@ import (
 // MaxReplicas limits the VMs of one service.
 const MaxReplicas = 1000
 
-// Plan is the difference between a fleet and the cluster.
+// Plan is the difference between a project and the cluster.
 type Plan struct {
-	Fleet   *Fleet
+	Project *Project
 	Options Options
 	Groups  []*Group
 	// Setup has the requests for networks, volumes and secrets that precede all changes of VMs. Cleanup follows them.
@@ -28,13 +28,13 @@ type Plan struct {
 	Notes, Warnings []string
 
 	cluster *Cluster
-	last    Release                  // of the fleet's newest deploy
+	last    Release                  // of the project's newest deploy
 	taken   map[string]*blixardv1.VM // by name; nil for the new VMs of this plan
-	volumes []string                 // that the fleet declares or uses
+	volumes []string                 // that the project declares or uses
 	secrets map[string]string        // the version of each secret
 }
 
-// Group is a service with its VMs. A service that the fleet lacks has only a name.
+// Group is a service with its VMs. A service that the project lacks has only a name.
 type Group struct {
 	*Service
 	VMs              []*Change
@@ -80,9 +80,9 @@ func (c *Change) hasNewRelease() bool {
 	return c.record.Number > RecordOf(c.Before.GetAnnotations()).Number
 }
 
-// NewPlan returns the plan for a fleet. The arguments stay unchanged. An error is an [*Error].
-func NewPlan(f *Fleet, cluster *Cluster, o Options) (*Plan, error) {
-	p := &Plan{Fleet: f, Options: o, cluster: cluster, taken: map[string]*blixardv1.VM{}, secrets: map[string]string{}}
+// NewPlan returns the plan for a project. The arguments stay unchanged. An error is an [*Error].
+func NewPlan(f *Project, cluster *Cluster, o Options) (*Plan, error) {
+	p := &Plan{Project: f, Options: o, cluster: cluster, taken: map[string]*blixardv1.VM{}, secrets: map[string]string{}}
 	p.groupVMs()
 	steps := []func() error{p.planResources, p.planServices, p.checkWriters, p.planDependencies, p.planRemovals}
 	if o.Down {
@@ -96,7 +96,7 @@ func NewPlan(f *Fleet, cluster *Cluster, o Options) (*Plan, error) {
 		}
 	}
 	if was := p.last.Owner; p.HasChanges() && was != (Owner{}) && (was.User != o.User || o.Source != "" && was.Source != o.Source) {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("The fleet was last deployed by %s from %s.", was.User, was.Source))
+		p.Warnings = append(p.Warnings, fmt.Sprintf("The project was last deployed by %s from %s.", was.User, was.Source))
 	}
 	return p, nil
 }
@@ -120,7 +120,7 @@ func (p *Plan) group(name string) *Group {
 
 // groupVMs creates the groups with the existing VMs, and finds the last release.
 func (p *Plan) groupVMs() {
-	f, hasSource := p.Fleet, !p.Options.Down && !p.Options.Rollback
+	f, hasSource := p.Project, !p.Options.Down && !p.Options.Rollback
 	if hasSource {
 		for _, s := range f.Services {
 			p.Groups = append(p.Groups, &Group{Service: s})
@@ -138,7 +138,7 @@ func (p *Plan) groupVMs() {
 		p.taken[vm.Name] = vm
 		r := RecordOf(vm.Annotations)
 		isListed := slices.ContainsFunc(f.Services, func(s *Service) bool { return s.Name == r.Service && s.Spec.GetFlake() != nil })
-		if !(f.Name != "" && IsMember(vm, f.Name) || isListed && IsMember(vm, "")) { // a fleet without a name can get one
+		if !(f.Name != "" && IsMember(vm, f.Name) || isListed && IsMember(vm, "")) { // a project without a name can get one
 			continue
 		}
 		g := p.group(r.Service)
@@ -162,7 +162,7 @@ func (p *Plan) generation(vm *blixardv1.VM, n uint32) *blixardv1.VMGeneration {
 }
 
 func (p *Plan) planServices() error {
-	for _, g := range p.Groups[:len(p.Fleet.Services)] {
+	for _, g := range p.Groups[:len(p.Project.Services)] {
 		count := int(*cmp.Or(g.Replicas, new(uint32(1))))
 		if count > MaxReplicas {
 			return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
@@ -213,8 +213,8 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
 	if c.Spec.Service == "" && (c.Name != g.Name || g.Replicas != nil || c.Spec.GetImage() != nil) {
-		if c.Spec.Service = g.Name; p.Fleet.Name != "" {
-			c.Spec.Service = p.Fleet.Name + "/" + g.Name
+		if c.Spec.Service = g.Name; p.Project.Name != "" {
+			c.Spec.Service = p.Project.Name + "/" + g.Name
 		}
 	}
 	for _, m := range c.Spec.Secrets {
@@ -235,7 +235,7 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 	return c, nil
 }
 
-// chooseName returns the name of a new VM. If the short name is taken, the name begins with that of the fleet.
+// chooseName returns the name of a new VM. If the short name is taken, the name begins with that of the project.
 func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 	name := g.Name
 	if g.Replicas != nil || replica > 1 {
@@ -246,16 +246,16 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 		return c.Name != g.Name && c.Name != fmt.Sprint(g.Name, "-", c.record.Replica)
 	})
 	if (isTaken || hasPrefix) && g.Spec.GetFlake() == nil { // a flake's secrets are encrypted for the host key of the name
-		name = p.Fleet.Name + "-" + name
+		name = p.Project.Name + "-" + name
 	}
 	other, isTaken := p.taken[name]
-	switch fleet := other.GetAnnotations()[vmspec.FleetAnnotation]; {
+	switch project := other.GetAnnotations()[vmspec.ProjectAnnotation]; {
 	case !isTaken:
 		return name, nil
-	case other == nil || IsMember(other, p.Fleet.Name):
+	case other == nil || IsMember(other, p.Project.Name):
 		return "", refuse("rename one of them", "%s and another one both have a VM named %s", g.title(), name)
-	case fleet != "":
-		return "", refuse("use --fleet "+fleet+", or rename "+g.Name, "the VM %s belongs to the fleet %s", name, fleet)
+	case project != "":
+		return "", refuse("use --project "+project+", or rename "+g.Name, "the VM %s belongs to the project %s", name, project)
 	}
 	return "", refuse("rename "+g.Name, "the VM %s exists, and no deploy has created it", name)
 }
@@ -278,7 +278,7 @@ func (p *Plan) compare(c *Change) {
 	c.Update = c.Build || c.NewImage || !proto.Equal(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.FleetAnnotation] != p.Fleet.Name
+	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
 
 	hasStarted := vm.Status.GetGeneration() != 0
 	switch {
@@ -322,7 +322,7 @@ func (c *Change) tagMask() (mask []string) {
 
 func differing(prefix string, old, wanted map[string]string) (mask []string) {
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
-		if value, ok := old[key]; (!ok || value != wanted[key]) && key != vmspec.FleetAnnotation && key != vmspec.RecordAnnotation {
+		if value, ok := old[key]; (!ok || value != wanted[key]) && key != vmspec.ProjectAnnotation && key != vmspec.RecordAnnotation {
 			mask = append(mask, prefix+key)
 		}
 	}
@@ -381,7 +381,7 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 	return nil
 }
 
-// planRemovals decides about all that the fleet no longer has, and completes the records.
+// planRemovals decides about all that the project no longer has, and completes the records.
 func (p *Plan) planRemovals() error {
 	all, o := p.Changes(), p.Options
 	for _, c := range all {
@@ -445,7 +445,7 @@ func (c *Change) isAddedReplica() bool {
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
 func (p *Plan) planRollback() error {
 	if len(p.Groups) == 0 {
-		return refuse("check the name of the fleet", "the fleet %q has no VMs", p.Fleet.Name)
+		return refuse("check the name of the project", "the project %q has no VMs", p.Project.Name)
 	}
 	for _, c := range filter(p.Changes(), func(c *Change) bool { return c.record.Number == p.last.Number || c.record.Pending != 0 }) {
 		switch from := p.generation(c.Before, c.record.From); {
@@ -487,7 +487,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 	if r.Pending = c.Before.GetGeneration(); c.Create || c.Update {
 		r.Pending++
 	}
-	vm, annotations := c.Before, r.annotate(p.Fleet.Name, c.group.Annotations)
+	vm, annotations := c.Before, r.annotate(p.Project.Name, c.group.Annotations)
 	switch {
 	case c.Create:
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
@@ -507,8 +507,8 @@ func (p *Plan) Request(c *Change) proto.Message {
 }
 
 func recordMask() []string {
-	return []string{"annotations." + vmspec.FleetAnnotation, "annotations." + vmspec.RecordAnnotation}
+	return []string{"annotations." + vmspec.ProjectAnnotation, "annotations." + vmspec.RecordAnnotation}
 }
 
-// ValidName reports whether a fleet can have a name.
+// ValidName reports whether a project can have a name.
 func ValidName(name string) bool { return vmspec.ValidateName(name) == nil }

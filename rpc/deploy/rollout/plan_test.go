@@ -77,8 +77,8 @@ func (c *fake) answer(req proto.Message, res *Result) (line string) {
 	return line
 }
 
-// expect deploys a fleet, and compares its requests, pauses and the VMs that are reported as up.
-func (c *fake) expect(f *Fleet, o Options, want string) *Plan {
+// expect deploys a project, and compares its requests, pauses and the VMs that are reported as up.
+func (c *fake) expect(f *Project, o Options, want string) *Plan {
 	c.t.Helper()
 	p, err := NewPlan(f, &c.Cluster, o)
 	if err != nil {
@@ -104,7 +104,7 @@ func (c *fake) expect(f *Fleet, o Options, want string) *Plan {
 	return p
 }
 
-func (c *fake) refuses(f *Fleet, want string) {
+func (c *fake) refuses(f *Project, want string) {
 	c.t.Helper()
 	if _, err := NewPlan(f, &c.Cluster, Options{}); !strings.Contains(fmt.Sprint(err), want) {
 		c.t.Errorf("got %v, want %q", err, want)
@@ -119,8 +119,8 @@ func service(name, image string, volumes ...string) *Service {
 	return s
 }
 
-func shop(services ...*Service) *Fleet {
-	return &Fleet{Name: "shop", Services: services, Volumes: []Resource[*blixardv1.CreateVolumeRequest]{{Create: &blixardv1.CreateVolumeRequest{Name: "data"}}}}
+func shop(services ...*Service) *Project {
+	return &Project{Name: "shop", Services: services, Volumes: []Resource[*blixardv1.CreateVolumeRequest]{{Create: &blixardv1.CreateVolumeRequest{Name: "data"}}}}
 }
 
 // Seed 1300159: the deploy had accepted a broken version that never ran.
@@ -216,14 +216,14 @@ func TestRolloutKeepsUnnamedVolumesByPath(t *testing.T) {
 	c.refuses(shop(service("db", "d:2", "data")), "unnamed volume of db at /data")
 }
 
-func TestRolloutChangesOnlyItsFleet(t *testing.T) {
+func TestRolloutChangesOnlyItsProject(t *testing.T) {
 	c, ann := newFake(t, 1), Options{Owner: Owner{"ann", "/a"}}
 	c.expect(shop(service("web", "w:1")), ann, "+data +web up:web")
 	blog := shop(service("web", "w:1", "data"))
 	blog.Name = "blog"
-	c.refuses(blog, "belongs to the fleet shop")
+	c.refuses(blog, "belongs to the project shop")
 	blog.Volumes[0].External = true
-	if got := fmt.Sprint(c.expect(blog, ann, "+blog-web up:blog-web").Warnings); !strings.Contains(got, "volume data of the fleet shop") ||
+	if got := fmt.Sprint(c.expect(blog, ann, "+blog-web up:blog-web").Warnings); !strings.Contains(got, "volume data of the project shop") ||
 		!strings.Contains(got, "In the network default, the name web") {
 		t.Errorf("the warnings: %s", got)
 	}
@@ -234,16 +234,16 @@ func TestRolloutChangesOnlyItsFleet(t *testing.T) {
 	}
 	all := Options{Down: true, DeleteData: true}
 	c.expect(shop(), all, "-web")
-	c.expect(&Fleet{Name: "blog"}, all, "-blog-web")
+	c.expect(&Project{Name: "blog"}, all, "-blog-web")
 	c.expect(shop(), all, "-data await:data")
 
 	flake := []*Service{{Name: "mail", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}}}
-	c.expect(&Fleet{Services: flake}, ann, "+mail up:mail")
+	c.expect(&Project{Services: flake}, ann, "+mail up:mail")
 	c.Generations = map[string][]*blixardv1.VMGeneration{"mail": {{Generation: 1, Spec: flake[0].Spec}}}
-	c.expect(&Fleet{Name: "post", Services: flake}, ann, "")
-	c.refuses(&Fleet{Name: "blog", Services: flake}, "belongs to the fleet post")
+	c.expect(&Project{Name: "post", Services: flake}, ann, "")
+	c.refuses(&Project{Name: "blog", Services: flake}, "belongs to the project post")
 	c.VMs[0].Annotations = nil
-	c.refuses(&Fleet{Name: "post", Services: flake}, "no deploy has created it")
+	c.refuses(&Project{Name: "post", Services: flake}, "no deploy has created it")
 }
 
 func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {

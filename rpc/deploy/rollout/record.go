@@ -19,7 +19,7 @@ type Owner struct {
 // Release is the part of a deploy that concerns one VM.
 type Release struct {
 	Owner
-	// Number counts the deploys of the fleet.
+	// Number counts the deploys of the project.
 	Number uint32 `json:"number,omitzero"`
 	// From is the generation to which a rollback returns, or 0.
 	From uint32 `json:"from,omitzero"`
@@ -59,21 +59,21 @@ func (r Record) accepted() Record {
 	return r
 }
 
-// annotate returns a copy of the user's annotations, with those of a fleet.
-func (r Record) annotate(fleet string, own map[string]string) map[string]string {
+// annotate returns a copy of the user's annotations, with those of a project.
+func (r Record) annotate(project string, own map[string]string) map[string]string {
 	text, _ := json.Marshal(r) // all fields have plain types
 	all := map[string]string{}
 	maps.Copy(all, own)
-	all[vmspec.FleetAnnotation], all[vmspec.RecordAnnotation] = fleet, string(text)
+	all[vmspec.ProjectAnnotation], all[vmspec.RecordAnnotation] = project, string(text)
 	return all
 }
 
-// IsMember reports whether a deploy of a fleet has created a VM. A VM restored from its backup has the annotations, but another name.
-func IsMember(vm *blixardv1.VM, fleet string) bool {
+// IsMember reports whether a deploy of a project has created a VM. A VM restored from its backup has the annotations, but another name.
+func IsMember(vm *blixardv1.VM, project string) bool {
 	r := RecordOf(vm.Annotations)
 	numbered := fmt.Sprint(r.Service, "-", r.Replica)
-	return vm.Annotations[vmspec.FleetAnnotation] == fleet && r.Replica > 0 &&
-		slices.Contains([]string{r.Service, numbered, fleet + "-" + r.Service, fleet + "-" + numbered}, vm.Name)
+	return vm.Annotations[vmspec.ProjectAnnotation] == project && r.Replica > 0 &&
+		slices.Contains([]string{r.Service, numbered, project + "-" + r.Service, project + "-" + numbered}, vm.Name)
 }
 
 func shouldRun(vm *blixardv1.VM) bool {

@@ -105,7 +105,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		restarts := shouldRun(v.seen) && !c.group.Job
 		s.add(one, awaitSettled)
 		s.tasks = append(s.tasks, task{verb: revert, Change: c, request: &blixardv1.RollbackVMRequest{Name: c.Name, Uid: v.changed.Uid,
-			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts, Annotations: prior.annotate(r.plan.Fleet.Name, nil)}})
+			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts, Annotations: prior.annotate(r.plan.Project.Name, nil)}})
 		if v.reverted = true; restarts {
 			s.add(one, restart, awaitStable)
 		}
@@ -127,7 +127,7 @@ func (r *Rollout) mayHaveWritten(c *Change) bool {
 func (r *Rollout) unstageVM(c *Change, spec *blixardv1.VMSpec, record Record) []task {
 	vm := r.vms[c].changed
 	return []task{{verb: unstage, Change: c, request: &blixardv1.UpdateVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision,
-		Spec: spec, Annotations: record.annotate(r.plan.Fleet.Name, nil), UpdateMask: append(recordMask(), "spec")}}}
+		Spec: spec, Annotations: record.annotate(r.plan.Project.Name, nil), UpdateMask: append(recordMask(), "spec")}}}
 }
 
 func (r *Rollout) offerRollback(c *Change, from *blixardv1.VMGeneration) {

@@ -23,18 +23,18 @@ const (
 	unnamedDisk = "unnamed-"
 )
 
-// IsVersionOf reports whether a secret has a value that a fleet's secret has or had. A new value gets a new name, such as
+// IsVersionOf reports whether a secret has a value that a project's secret has or had. A new value gets a new name, such as
 // NAME.2. So it changes the specs of its users, and a rollback finds the old value.
-func IsVersionOf(s *blixardv1.Secret, fleet, name string) bool {
-	return s.Annotations[vmspec.FleetAnnotation] == fleet && s.Annotations[secretAnnotation] == name
+func IsVersionOf(s *blixardv1.Secret, project, name string) bool {
+	return s.Annotations[vmspec.ProjectAnnotation] == project && s.Annotations[secretAnnotation] == name
 }
 
 func (p *Plan) owns(annotations map[string]string) bool {
-	return p.Fleet.Name != "" && annotations[vmspec.FleetAnnotation] == p.Fleet.Name
+	return p.Project.Name != "" && annotations[vmspec.ProjectAnnotation] == p.Project.Name
 }
 
 func (p *Plan) annotate(own map[string]string) map[string]string {
-	return Record{Release: Release{Owner: p.Options.Owner}}.annotate(p.Fleet.Name, own)
+	return Record{Release: Release{Owner: p.Options.Owner}}.annotate(p.Project.Name, own)
 }
 
 func missingExternal(kind, name string) error {
@@ -42,7 +42,7 @@ func missingExternal(kind, name string) error {
 }
 
 func (p *Plan) planResources() error {
-	for _, n := range p.Fleet.Networks {
+	for _, n := range p.Project.Networks {
 		req := proto.CloneOf(n.Create)
 		switch old := named(p.cluster.Networks, req.Name); {
 		case old == nil && n.External:
@@ -56,7 +56,7 @@ func (p *Plan) planResources() error {
 			p.Setup = append(p.Setup, &blixardv1.UpdateNetworkRequest{Name: old.Name, Uid: old.Uid, Labels: req.Labels})
 		}
 	}
-	for _, s := range p.Fleet.Secrets {
+	for _, s := range p.Project.Secrets {
 		name := s.Create.Name
 		if s.External && named(p.cluster.Secrets, name) == nil {
 			return missingExternal("secret", name)
@@ -65,14 +65,14 @@ func (p *Plan) planResources() error {
 			continue
 		}
 		req := proto.CloneOf(s.Create)
-		for n := 2; named(p.cluster.Secrets, req.Name) != nil || req.Name != name && declared(p.Fleet.Secrets, req.Name).Create != nil; n++ {
+		for n := 2; named(p.cluster.Secrets, req.Name) != nil || req.Name != name && declared(p.Project.Secrets, req.Name).Create != nil; n++ {
 			req.Name = fmt.Sprint(shorten(name, 58), ".", n)
 		}
 		req.Annotations = p.annotate(req.Annotations)
 		req.Annotations[secretAnnotation], p.secrets[name] = name, req.Name
 		p.Setup = append(p.Setup, req)
 	}
-	for _, v := range filter(p.Fleet.Volumes, func(v Resource[*blixardv1.CreateVolumeRequest]) bool { return !v.PerReplica }) {
+	for _, v := range filter(p.Project.Volumes, func(v Resource[*blixardv1.CreateVolumeRequest]) bool { return !v.PerReplica }) {
 		if err := p.planVolume(v.Create.Name, v); err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 		req.Name, req.Uid = name, old.Uid
 		p.Setup = append(p.Setup, req)
 	}
-	switch other := old.GetAnnotations()[vmspec.FleetAnnotation]; {
+	switch other := old.GetAnnotations()[vmspec.ProjectAnnotation]; {
 	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
 		return refuse("deploy again when it is gone", "the volume %s is being deleted", name)
 	case old == nil && v.External:
@@ -124,8 +124,8 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 	case v.External && p.owns(old.Annotations): // a later deploy may lack the source
 		update(&blixardv1.UpdateVolumeRequest{UpdateMask: recordMask()})
 	case v.External:
-	case other != "" && other != p.Fleet.Name:
-		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the fleet %s", name, other)
+	case other != "" && other != p.Project.Name:
+		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the project %s", name, other)
 	case other == "": // counts as external
 	case spec.GetSizeBytes() != 0 && spec.SizeBytes < old.Spec.SizeBytes:
 		return refuse(fmt.Sprintf("use at least %d MiB", old.Spec.SizeBytes>>20), "the volume %s can't become smaller", name)
@@ -147,7 +147,7 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 func (p *Plan) planMounts(c *Change) error {
 	replica := fmt.Sprint(c.group.Name, "-", c.record.Replica)
 	for _, m := range c.Spec.Volumes {
-		v := declared(p.Fleet.Volumes, m.Volume)
+		v := declared(p.Project.Volumes, m.Volume)
 		if m.Disk = cmp.Or(m.Disk, shorten(m.Volume, 20)); !v.PerReplica {
 			continue
 		}
@@ -184,7 +184,7 @@ func (p *Plan) planUnnamedVolumes(c *Change, replica string) error {
 			continue
 		}
 		sum := fmt.Sprintf("%.4x", sha256.Sum256([]byte(path)))
-		name := shorten(p.Fleet.Name+"_"+replica+"_"+sum, vmspec.MaxName)
+		name := shorten(p.Project.Name+"_"+replica+"_"+sum, vmspec.MaxName)
 		c.Spec.Volumes = append(c.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: unnamedDisk + sum, MountPoint: path})
 		if err := p.planVolume(name, Resource[*blixardv1.CreateVolumeRequest]{}); err != nil {
 			return err
@@ -215,7 +215,7 @@ func (p *Plan) checkWriters() error {
 	return nil
 }
 
-// planCleanup deletes the resources of the fleet that neither it nor any VM needs any more.
+// planCleanup deletes the resources of the project that neither it nor any VM needs any more.
 func (p *Plan) planCleanup() {
 	var current, earlier []*blixardv1.VMSpec
 	others := maps.Clone(p.taken)
@@ -233,7 +233,7 @@ func (p *Plan) planCleanup() {
 	for _, v := range p.cluster.Volumes {
 		isUsed := slices.ContainsFunc(current, func(s *blixardv1.VMSpec) bool { return mounts(s, v.Name) })
 		switch {
-		case !p.owns(v.Annotations) || isUsed || slices.Contains(p.volumes, v.Name) || declared(p.Fleet.Volumes, v.Name).External:
+		case !p.owns(v.Annotations) || isUsed || slices.Contains(p.volumes, v.Name) || declared(p.Project.Volumes, v.Name).External:
 		case v.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
 		case p.Options.DeleteData || mutant.On("DownDeletesVolumes"):
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: v.Name, Uid: v.Uid})
@@ -253,13 +253,13 @@ func (p *Plan) planCleanup() {
 		}
 	}
 	for _, s := range p.cluster.Secrets {
-		isWanted := p.secrets[s.Annotations[secretAnnotation]] == s.Name || declared(p.Fleet.Secrets, s.Name).External
+		isWanted := p.secrets[s.Annotations[secretAnnotation]] == s.Name || declared(p.Project.Secrets, s.Name).External
 		if p.owns(s.Annotations) && !isWanted && !slices.Contains(secrets, s.Name) {
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteSecretRequest{Name: s.Name, Uid: s.Uid})
 		}
 	}
 	for _, n := range p.cluster.Networks {
-		d := declared(p.Fleet.Networks, n.Name)
+		d := declared(p.Project.Networks, n.Name)
 		if p.owns(n.Annotations) && !d.External && (d.Create == nil || p.Options.Down) && !slices.Contains(networks, n.Name) {
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteNetworkRequest{Name: n.Name, Uid: n.Uid})
 		}

@@ -184,7 +184,7 @@ func (r *Rollout) request(t task) proto.Message {
 		return &blixardv1.DeleteVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepDisks: keeps}
 	case accept:
 		return &blixardv1.UpdateVMRequest{Name: t.Name, Uid: uid, UpdateMask: append(recordMask(), t.tagMask()...),
-			Labels: t.group.Labels, Annotations: t.record.accepted().annotate(r.plan.Fleet.Name, t.group.Annotations)}
+			Labels: t.group.Labels, Annotations: t.record.accepted().annotate(r.plan.Project.Name, t.group.Annotations)}
 	case inspect:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:

@@ -24,7 +24,7 @@ func (p *Plan) setSurvival(c *Change) {
 	spec, old, wanted := c.Spec, c.Before.GetSpec(), p.Options.Copies
 	for _, m := range c.group.Spec.Volumes {
 		if c.group.Spec.Copies == 0 && !m.ReadOnly {
-			spec.Copies = max(spec.Copies, declared(p.Fleet.Volumes, m.Volume).Create.GetSpec().GetCopies())
+			spec.Copies = max(spec.Copies, declared(p.Project.Volumes, m.Volume).Create.GetSpec().GetCopies())
 		}
 	}
 	spec.Copies = cmp.Or(spec.Copies, old.GetCopies()) // as the cluster does

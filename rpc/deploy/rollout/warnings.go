@@ -29,14 +29,14 @@ func networksOf(spec *blixardv1.VMSpec) (names []string) {
 	return names
 }
 
-// warnOfSharing reports what a VM shares with others outside its fleet, because a source may come from a stranger.
+// warnOfSharing reports what a VM shares with others outside its project, because a source may come from a stranger.
 func (p *Plan) warnOfSharing(c *Change) {
 	old, service := c.Before.GetSpec(), c.group.Name
 	use := func(kind, name string, annotations map[string]string, isNew bool) {
-		if other := annotations[vmspec.FleetAnnotation]; other != "" && other != p.Fleet.Name && isNew {
-			addOnce(&p.Warnings, "%s gets the %s %s of the fleet %s.", service, kind, name, other)
+		if other := annotations[vmspec.ProjectAnnotation]; other != "" && other != p.Project.Name && isNew {
+			addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", service, kind, name, other)
 		} else if !p.owns(annotations) {
-			addOnce(&p.Notes, "%s uses the %s %s, which is not part of the fleet.", service, kind, name)
+			addOnce(&p.Notes, "%s uses the %s %s, which is not part of the project.", service, kind, name)
 		}
 	}
 	for _, m := range c.Spec.Volumes {
@@ -63,13 +63,13 @@ func (p *Plan) warnOfSharing(c *Change) {
 	}
 	label := path.Base(cmp.Or(c.Spec.Service, c.Name))
 	for _, vm := range p.cluster.VMs {
-		if vm.Name != label && path.Base(vm.Spec.Service) != label || vm.Status.GetStandInFor() != "" || IsMember(vm, p.Fleet.Name) || vm == c.Before {
+		if vm.Name != label && path.Base(vm.Spec.Service) != label || vm.Status.GetStandInFor() != "" || IsMember(vm, p.Project.Name) || vm == c.Before {
 			continue
 		}
 		if vm.Spec.Service == c.Spec.Service && !slices.Contains([]string{"", old.GetService()}, c.Spec.Service) {
-			addOnce(&p.Warnings, "The VM %s is not part of the fleet, and gets requests for %s as one of its replicas.", vm.Name, service)
+			addOnce(&p.Warnings, "The VM %s is not part of the project, and gets requests for %s as one of its replicas.", vm.Name, service)
 		} else if shared := find(joined, func(name string) bool { return slices.Contains(networksOf(vm.Spec), name) }); shared != "" {
-			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this fleet and to the VM %s.", shared, label, vm.Name)
+			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this project and to the VM %s.", shared, label, vm.Name)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (e *Error) Error() string { return join("; ", e.Summary(), e.Advice) }
 // Summary returns the position and the message.
 func (e *Error) Summary() string { return join(": ", e.Position.String(), e.Message) }
 
-// Errors are all mistakes in the files of a fleet.
+// Errors are all mistakes in the files of a project.
 type Errors []*Error
 
 // Error returns one line for each mistake.

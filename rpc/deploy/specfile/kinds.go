@@ -33,7 +33,7 @@ var kinds = map[string]namedMessage{
 	"volume":  &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}},
 	"network": &blixardv1.NetworkDocument{Spec: &blixardv1.NetworkSpec{}},
 	"secret":  &blixardv1.SecretDocument{},
-	"fleet":   &blixardv1.FleetDocument{},
+	"project": &blixardv1.ProjectDocument{},
 }
 
 // takeKind removes the kind from a document, and returns it.
@@ -47,10 +47,10 @@ func takeKind(doc *yaml.Node) *yaml.Node {
 	return &yaml.Node{Value: vmKind}
 }
 
-// ReadFleet returns the fleet of some spec files, whose paths are absolute. The fleet has a name only if a
+// ReadProject returns the project of some spec files, whose paths are absolute. The project has a name only if a
 // document names it. The error is [Errors].
-func ReadFleet(m Machine, files ...string) (*Fleet, error) {
-	r := fleetReader{Fleet: &Fleet{Dir: filepath.Dir(files[0])}, machine: m, defined: map[[2]string]Position{}}
+func ReadProject(m Machine, files ...string) (*Project, error) {
+	r := projectReader{Project: &Project{Dir: filepath.Dir(files[0])}, machine: m, defined: map[[2]string]Position{}}
 	for _, path := range files {
 		file := r.Relative(path)
 		content, err := m.ReadFile(path)
@@ -68,33 +68,33 @@ func ReadFleet(m Machine, files ...string) (*Fleet, error) {
 	if r.Sort(); len(r.errors) == 0 {
 		r.checkDependencies()
 	}
-	return r.Fleet, r.errors.Err()
+	return r.Project, r.errors.Err()
 }
 
-// Relative returns a path as it is shown: without the directory of the fleet.
-func (f *Fleet) Relative(path string) string {
+// Relative returns a path as it is shown: without the directory of the project.
+func (f *Project) Relative(path string) string {
 	if path == f.Dir {
 		return "."
 	}
 	return strings.TrimPrefix(path, f.Dir+"/")
 }
 
-// Sort sorts the lists of a fleet by name.
-func (f *Fleet) Sort() {
+// Sort sorts the lists of a project by name.
+func (f *Project) Sort() {
 	slices.SortFunc(f.Services, func(a, b *Service) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(f.Volumes, func(a, b *Volume) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(f.Networks, func(a, b *Network) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(f.Secrets, func(a, b *Secret) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-type fleetReader struct {
-	*Fleet
+type projectReader struct {
+	*Project
 	machine Machine
 	defined map[[2]string]Position // by kind and name
 	errors  Errors
 }
 
-func (f *fleetReader) readDocument(doc *yaml.Node, at Position, dir string) (err error) {
+func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) (err error) {
 	node := takeKind(doc)
 	kind := strings.ToLower(node.Value)
 	if kinds[kind] == nil {
@@ -109,7 +109,7 @@ func (f *fleetReader) readDocument(doc *yaml.Node, at Position, dir string) (err
 	if m.GetName() == "" {
 		return invalid("the document has no name", "add a line such as name: web")
 	}
-	if other, ok := f.defined[[2]string{kind, m.GetName()}]; ok && kind != "fleet" {
+	if other, ok := f.defined[[2]string{kind, m.GetName()}]; ok && kind != "project" {
 		return invalid(fmt.Sprintf("%s defines %.80q, too", other, m.GetName()), "remove or rename one of them")
 	}
 	f.defined[[2]string{kind, m.GetName()}] = at
@@ -123,9 +123,9 @@ func (f *fleetReader) readDocument(doc *yaml.Node, at Position, dir string) (err
 		}
 	}
 	switch d := m.(type) {
-	case *blixardv1.FleetDocument:
+	case *blixardv1.ProjectDocument:
 		if f.Name = cmp.Or(f.Name, d.Name); f.Name != d.Name {
-			return invalid("another document names the fleet "+f.Name, "choose the files of one fleet with -f")
+			return invalid("another document names the project "+f.Name, "choose the files of one project with -f")
 		}
 	case *blixardv1.VolumeDocument:
 		f.Volumes = append(f.Volumes, &Volume{resource, d.Spec, d.PerReplica})
@@ -142,7 +142,7 @@ func (f *fleetReader) readDocument(doc *yaml.Node, at Position, dir string) (err
 	return err
 }
 
-func (f *fleetReader) readSecret(d *blixardv1.SecretDocument, dir string) ([]byte, error) {
+func (f *projectReader) readSecret(d *blixardv1.SecretDocument, dir string) ([]byte, error) {
 	switch value := f.machine.Environ()[d.GetEnvironment()]; {
 	case d.GetFile() != "":
 		return f.machine.ReadFile(JoinPath(dir, d.GetFile()))
@@ -162,7 +162,7 @@ func JoinPath(dir, path string) string {
 	return filepath.Join(dir, path)
 }
 
-func (f *fleetReader) addService(d *blixardv1.VMDocument, r *reader, dir string) {
+func (f *projectReader) addService(d *blixardv1.VMDocument, r *reader, dir string) {
 	u := d.UpdateConfig
 	s := &Service{
 		VM:       VM{Name: d.Name, Labels: d.Labels, Spec: d.Spec, References: r.references, file: r.file, lines: r.lines},
@@ -197,7 +197,7 @@ func (f *fleetReader) addService(d *blixardv1.VMDocument, r *reader, dir string)
 }
 
 // checkDependencies rejects those on unknown VMs, and cycles.
-func (f *fleetReader) checkDependencies() {
+func (f *projectReader) checkDependencies() {
 	done := map[*Service]bool{} // false during the visit
 	var visit func(s *Service)
 	visit = func(s *Service) {
@@ -205,7 +205,7 @@ func (f *fleetReader) checkDependencies() {
 		at := Position{s.file, s.lines["depends_on"], "depends_on"}
 		for _, d := range s.DependsOn {
 			if i := slices.IndexFunc(f.Services, func(o *Service) bool { return o.Name == d.Service }); i < 0 {
-				f.errors.Add(at, invalid(fmt.Sprintf("the fleet has no VM %.80q", d.Service), "correct the name"))
+				f.errors.Add(at, invalid(fmt.Sprintf("the project has no VM %.80q", d.Service), "correct the name"))
 			} else if isDone, seen := done[f.Services[i]]; !seen {
 				visit(f.Services[i])
 			} else if !isDone {

@@ -76,7 +76,7 @@ func TestExamplesAreValid(t *testing.T) {
 				if !name.Match(example) {
 					example = append([]byte("name: fragment\n"), example...)
 				}
-				_, err := ReadFleet(anyFiles{Pasted(example)}, PastedFile)
+				_, err := ReadProject(anyFiles{Pasted(example)}, PastedFile)
 				if err := errors.Join(err, validate(schema, example)); err != nil {
 					t.Errorf("%s:\n%s%v", file, example, err)
 				}
@@ -129,12 +129,12 @@ func TestSchemaAndReaderAgreeOnKinds(t *testing.T) {
 	schema := compileSchema(t)
 	for fields, valid := range map[string]bool{
 		"kind: vm, image: a, replicas: 3, update_config: {delay: 5s}": true, "kind: volume, size: 1GiB, copies: 2, per_replica: true": true,
-		"kind: network, internal: true": true, "kind: secret, file: a": true, "kind: secret, external: true": true, "kind: fleet": true,
+		"kind: network, internal: true": true, "kind: secret, file: a": true, "kind: secret, external: true": true, "kind: project": true,
 		"kind: pod": false, "kind: volume, image: a": false, "size: 1GiB": false, "kind: secret, value: a": false, "kind: network, replicas: 1": false,
 		"kind: secret, file: a, external: true": false, "depends_on: {a: ready}": false,
 	} {
 		file := []byte("{name: a, " + fields + "}")
-		if _, err := ReadFleet(anyFiles{file}, PastedFile); (err == nil) != valid || (validate(schema, file) == nil) != valid {
+		if _, err := ReadProject(anyFiles{file}, PastedFile); (err == nil) != valid || (validate(schema, file) == nil) != valid {
 			t.Errorf("%s: the reader reports %v, and the schema %v", fields, err, validate(schema, file))
 		}
 		if _, err := Read("f", file); err == nil || valid && !strings.Contains(err.Error(), "blixard deploy") {

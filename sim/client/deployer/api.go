@@ -28,7 +28,7 @@ func asError(e *logv1.Error) error {
 
 // Plan returns the plan of the deploy for a state.
 func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
-	f := d.fleet()
+	f := d.project()
 	c := &rollout.Cluster{Generations: map[string][]*blixardv1.VMGeneration{}, Images: map[string]*blixardv1.Image{}, CurrentSecrets: map[string]string{}}
 	view.VMs("", func(vm *logv1.VM) bool {
 		c.VMs, c.Generations[vm.Name] = append(c.VMs, resource.VMIn(view, view.Shown(vm))), resource.Generations(vm, view.History(vm.Name), noName)
@@ -40,7 +40,7 @@ func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
 	for v := range view.Volumes {
 		c.Volumes = append(c.Volumes, resource.Volume(view, v))
 	}
-	if n := view.Network(fleetName); n != nil {
+	if n := view.Network(projectName); n != nil {
 		c.Networks = append(c.Networks, resource.Network(n, 0, 0))
 	}
 	for _, s := range view.Secrets() {
@@ -108,7 +108,7 @@ func operationOf(req proto.Message) *client.Operation {
 	case *blixardv1.DeleteSecretRequest:
 		op = &logv1.DeleteSecretOp{Name: req.Name}
 	default:
-		panic(fmt.Sprintf("the simulated fleet needs no %T", req))
+		panic(fmt.Sprintf("the simulated project needs no %T", req))
 	}
 	out := client.NewOperation(op)
 	if req, ok := req.(interface{ GetAnnotations() map[string]string }); ok {

@@ -15,10 +15,10 @@ import (
 
 // The promises about deploys.
 const (
-	NoMix      = "two deploys of a fleet don't mix"
+	NoMix      = "two deploys of a project don't mix"
 	OneAtATime = "a deploy stops a healthy replica only when those that it has restarted are healthy"
 	KeepsData  = "a deploy deletes or rolls back no data unless its user asks"
-	Complete   = "after a successful deploy, the fleet is as its source describes"
+	Complete   = "after a successful deploy, the project is as its source describes"
 	Undone     = "a failed deploy returns the VMs without data to an earlier version"
 	Succeeds   = "a deploy of a good source succeeds without faults"
 )
@@ -77,7 +77,7 @@ func (ck *Checker) CheckEntry(w *world.World, cmd *logv1.Command) bool {
 		ck.restarts, ck.healthySince, ck.restartedBy = map[string]restart{}, map[string]uint64{}, map[string]uint64{}
 	}
 	if session != 0 && session < ck.session {
-		w.FailRun(NoMix, "index %d: the deploy %d changes the fleet after the deploy %d has done so", n.Index, session, ck.session)
+		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", n.Index, session, ck.session)
 	}
 	ck.session = max(ck.session, session)
 	for _, c := range n.ChangedVMs {
@@ -122,25 +122,25 @@ func (ck *Checker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.Command)
 	}
 }
 
-// checkRefusal compares the error of a plan, which may be nil, with the VMs of the fleet.
+// checkRefusal compares the error of a plan, which may be nil, with the VMs of the project.
 func (d *Deploy) checkRefusal(view *cluster.State, err error) {
 	var vms []*logv1.VM
 	view.VMs("", func(vm *logv1.VM) bool {
-		if IsOfFleet(vm) {
+		if IsOfProject(vm) {
 			vms = append(vms, vm)
 		}
 		return true
 	})
 	has := func(matches func(*logv1.VM) bool) bool { return slices.ContainsFunc(vms, matches) }
 	db, hasSource := view.VM(DB), !d.Options.Down && !d.Options.Rollback
-	isDBDown, isDataDeleted := hasSource && db != nil && (!db.Run || db.Paused), hasSource && view.Volume(fleetName).GetDeleting()
+	isDBDown, isDataDeleted := hasSource && db != nil && (!db.Run || db.Paused), hasSource && view.Volume(projectName).GetDeleting()
 	isPossible := err == nil
 	for _, refusal := range []struct {
 		text      string
 		may, must bool
 	}{
 		{"is being deleted", hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
-		{"the volume fleet is being deleted", isDataDeleted, isDataDeleted},
+		{"the volume forum is being deleted", isDataDeleted, isDataDeleted},
 		{"is stopped or paused", isDBDown, isDBDown && view.VM(Web+"-1") == nil},
 		{"has no VMs", d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
 		{"no longer has its generation", d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
@@ -209,7 +209,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	if err != nil || len(again.Setup) > 0 || slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
 		return c.Create || c.Delete || c.Pending || c.Update && len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes) // new hosts change the defaults
 	}) {
-		w.FailRun(Complete, "a repetition of the deploy %d would change the fleet (%v)", d.session, err)
+		w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.session, err)
 	}
 	if d.Options.Rollback {
 		return

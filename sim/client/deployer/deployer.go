@@ -66,7 +66,7 @@ func NewUser(w *world.World, pool *client.Pool, number int) *User {
 	return u
 }
 
-// Start starts the users of the workload. They deploy the same fleet until the world is healed, and again after each call of resume.
+// Start starts the users of the workload. They deploy the same project until the world is healed, and again after each call of resume.
 func Start(w *world.World, pool *client.Pool) (resume func()) {
 	var idle []func()
 	for i := range pool.Workload.Deployers {
@@ -101,7 +101,7 @@ func Start(w *world.World, pool *client.Pool) (resume func()) {
 // Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
 	d.user, d.Options.BootTimeoutMs = u, 30_000
-	d.send(client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(fleetName)}), func(op *client.Operation) {
+	d.send(client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)}), func(op *client.Operation) {
 		if op.Error != nil {
 			d.end("DeployExcluded")
 			return

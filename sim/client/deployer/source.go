@@ -19,19 +19,19 @@ import (
 
 // The names of the services have a prefix for which client.IsExplored is true.
 const (
-	fleetName = "fleet"
-	Web       = "app-web"
-	DB        = "app-db"
-	Nix       = "app-nix"
+	projectName = "forum"
+	Web         = "app-web"
+	DB          = "app-db"
+	Nix         = "app-nix"
 	// BrokenVersion fails all health checks. Lower versions work.
 	BrokenVersion = 4
 )
 
-var images = []string{"fleet:0", "fleet:1"}
+var images = []string{"forum:0", "forum:1"}
 
-// Source is a fleet with replicas of a web server, their database with a volume and a secret, and a flake with a disk.
+// Source is a project with replicas of a web server, their database with a volume and a secret, and a flake with a disk.
 type Source struct {
-	// The versions of the services. With Nix 0, the fleet lacks that service.
+	// The versions of the services. With Nix 0, the project lacks that service.
 	Web, DB, Nix int
 	Replicas     uint32
 	Update       rollout.UpdateConfig
@@ -60,28 +60,28 @@ func newSpec(version int) *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{
 		Source:   &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: images[version%2], SizeBytes: 256 << 20}},
 		Priority: int32(version), MemoryBytes: 128 << 20, StopGrace: second,
-		Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: fleetName}}},
+		Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: projectName}}},
 		Health: &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}},
 			Interval: durationpb.New(3 * time.Second), Timeout: second},
 	}
 }
 
-func (s Source) fleet() *rollout.Fleet {
+func (s Source) project() *rollout.Project {
 	db, nix := newSpec(s.DB), newSpec(s.Nix)
-	db.Volumes, db.Secrets = []*blixardv1.VolumeMount{{Volume: fleetName, MountPoint: "/data"}}, []*blixardv1.SecretMount{{Secret: fleetName}}
-	nix.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/fleet/", s.Nix)},
+	db.Volumes, db.Secrets = []*blixardv1.VolumeMount{{Volume: projectName, MountPoint: "/data"}}, []*blixardv1.SecretMount{{Secret: projectName}}
+	nix.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/forum/", s.Nix)},
 		Config: &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: nix.MemoryBytes,
 			DiskBytes: 64 << 20, Volumes: []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: 64 << 20}}}}}
 	nix.MemoryBytes = 0
-	f := &rollout.Fleet{
-		Name: fleetName,
+	f := &rollout.Project{
+		Name: projectName,
 		Services: []*rollout.Service{{Name: DB, Spec: db}, {Name: Web, Spec: newSpec(s.Web), Replicas: &s.Replicas,
 			Update: s.Update, DependsOn: []rollout.Dependency{{Service: DB, Condition: rollout.Healthy}}}},
-		Networks: []rollout.Resource[*blixardv1.CreateNetworkRequest]{{Create: &blixardv1.CreateNetworkRequest{Name: fleetName}}},
+		Networks: []rollout.Resource[*blixardv1.CreateNetworkRequest]{{Create: &blixardv1.CreateNetworkRequest{Name: projectName}}},
 		Volumes: []rollout.Resource[*blixardv1.CreateVolumeRequest]{
-			{Create: &blixardv1.CreateVolumeRequest{Name: fleetName, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 << 20}}}},
+			{Create: &blixardv1.CreateVolumeRequest{Name: projectName, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 << 20}}}},
 		Secrets: []rollout.Resource[*blixardv1.CreateSecretRequest]{
-			{Create: &blixardv1.CreateSecretRequest{Name: fleetName, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, s.DB)}}}},
+			{Create: &blixardv1.CreateSecretRequest{Name: projectName, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, s.DB)}}}},
 	}
 	if web := f.Services[1]; s.Entangled {
 		shared := &blixardv1.SecretMount{Secret: "shared"}
@@ -98,7 +98,7 @@ func (s Source) fleet() *rollout.Fleet {
 	return f
 }
 
-// missingImages returns the operations that give a cluster the images of the fleet, and a kernel.
+// missingImages returns the operations that give a cluster the images of the project, and a kernel.
 func missingImages(view *cluster.State) (ops []*client.Operation) {
 	announce := func(name string) *logv1.Artifact {
 		file := client.File(name)
@@ -122,7 +122,7 @@ func missingImages(view *cluster.State) (ops []*client.Operation) {
 	return ops
 }
 
-// serviceOf returns the service of a VM of the fleet, or "".
+// serviceOf returns the service of a VM of the project, or "".
 func serviceOf(vm *logv1.VM) string {
 	if name := strings.TrimRight(vm.GetName(), "-1234"); name == Web || name == DB || name == Nix {
 		return name
@@ -130,8 +130,8 @@ func serviceOf(vm *logv1.VM) string {
 	return ""
 }
 
-// IsOfFleet reports whether a VM has a name of the fleet.
-func IsOfFleet(vm *logv1.VM) bool { return serviceOf(vm) != "" }
+// IsOfProject reports whether a VM has a name of the project.
+func IsOfProject(vm *logv1.VM) bool { return serviceOf(vm) != "" }
 
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {

@@ -88,17 +88,17 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 
 // membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
 //   - The name of a VM or a service precedes an alias.
-//   - The client's own fleet precedes the others on a shared network.
+//   - The client's own project precedes the others on a shared network.
 //   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
 func (z zone) membersNamed(network, label string) []netplan.Member {
 	list := z.table.MembersNamed(network, label)
-	fleetOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
+	projectOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
 	for _, isWorse := range []func(netplan.Member) bool{
 		func(m netplan.Member) bool { return m.Interface.Detached },
 		func(m netplan.Member) bool {
 			return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
 		},
-		func(m netplan.Member) bool { return fleetOf(m.VM) != fleetOf(z.client) },
+		func(m netplan.Member) bool { return projectOf(m.VM) != projectOf(z.client) },
 		func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 },
 	} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {

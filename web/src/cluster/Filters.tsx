@@ -1,7 +1,7 @@
 import type { VM } from "@api/vm";
 import { computed } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import { fleetOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
+import { projectOf, hostOf, sourceOf, vmState, vmStates } from "../model/vm";
 import { nodes, vms } from "../state/cluster";
 import { param } from "../state/route";
 import { labelTexts, number } from "../text/format";
@@ -21,17 +21,17 @@ function cached<T>(compute: (vm: VM) => T) {
 const labelsOf = cached((vm) => labelTexts(vm.labels));
 const searchTextOf = cached((vm) => {
   const addresses = vm.status?.interfaces.map((i) => i.address);
-  return `${vm.name} ${hostOf(vm)} ${fleetOf(vm)} ${sourceOf(vm)} ${addresses} ${labelsOf(vm)}`.toLowerCase();
+  return `${vm.name} ${hostOf(vm)} ${projectOf(vm)} ${sourceOf(vm)} ${addresses} ${labelsOf(vm)}`.toLowerCase();
 });
 
 /** Returns the filter in the URL, if there is one. */
 export function currentFilter(): Filter | undefined {
-  const [search = "", fleet, label, state, host = ""] = ["q", "fleet", "label", "state", "host"].map(param);
-  if (!(search || fleet || label || state || host)) return undefined;
+  const [search = "", project, label, state, host = ""] = ["q", "project", "label", "state", "host"].map(param);
+  if (!(search || project || label || state || host)) return undefined;
   const words = search.toLowerCase().match(/\S+/g) ?? [];
   const matches = (vm: VM) =>
     (!host || hostOf(vm) === host) &&
-    (!fleet || fleetOf(vm) === fleet) &&
+    (!project || projectOf(vm) === project) &&
     (!state || vmState(vm).text === state) &&
     (!label || labelsOf(vm).includes(label)) &&
     words.every((word) => searchTextOf(vm).includes(word));
@@ -48,15 +48,15 @@ const distinct = (values: string[]) => [...new Set(values)].sort().slice(0, maxO
 export function Filters() {
   const names = nodes.value.map((node) => node.name);
   // An effect is a task of its own. With thousands of VMs, the menus would double the task that renders the boxes.
-  const [{ fleets, labels }, setMenus] = useState({ fleets: [""], labels: [""] });
+  const [{ projects, labels }, setMenus] = useState({ projects: [""], labels: [""] });
   useEffect(
-    () => setMenus({ fleets: distinct(vms.value.map(fleetOf)), labels: distinct(vms.value.flatMap(labelsOf)) }),
+    () => setMenus({ projects: distinct(vms.value.map(projectOf)), labels: distinct(vms.value.flatMap(labelsOf)) }),
     [vms.value],
   );
   return (
     <div class="filters" role="search">
       <Search label="Search VMs" />
-      <Choice name="fleet" label="Fleet" none="All fleets" options={fleets} />
+      <Choice name="project" label="Project" none="All projects" options={projects} />
       <Choice name="label" label="Label" none="All labels" options={labels} />
       <Choice name="state" label="State" none="All states" options={stateCounts.value.map((state) => state.text)} />
       <Choice name="host" label="Host" none="All hosts" options={names} />

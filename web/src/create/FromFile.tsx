@@ -17,7 +17,7 @@ const example = `services:
     ports: ["8080:80"]`;
 
 /** The input outlasts a visit to another view. */
-const draft = signal({ text: "", fleet: "" });
+const draft = signal({ text: "", project: "" });
 
 const isCompose = (text: string) =>
   /^["']?(services|include)["']?\s*:/m.test(text) || /^\s*\{[^]*"services"\s*:/.test(text);
@@ -29,8 +29,8 @@ export function FromFile() {
     deployed?: string;
   }>({});
   const task = useTask();
-  const { text, fleet } = draft.value;
-  const source = { text, fleet, compose: isCompose(text || example) };
+  const { text, project } = draft.value;
+  const source = { text, project, compose: isCompose(text || example) };
 
   function edit(change: Partial<typeof draft.value>) {
     draft.value = { ...draft.value, ...change };
@@ -48,7 +48,7 @@ export function FromFile() {
     setStage({ output });
     for await (const part of api.web.deploy({ source, accepted: proposal?.plan }))
       setStage({ output: (output += part.output) });
-    setStage({ output, deployed: proposal?.plan?.fleet });
+    setStage({ output, deployed: proposal?.plan?.project });
   }
 
   return (
@@ -70,15 +70,15 @@ export function FromFile() {
             <small>Pasted text can't use local files or environment variables.</small>
           </div>
           <Input
-            label="Fleet"
+            label="Project"
             required
             placeholder="shop"
             hint="A later deploy with this name updates the same VMs."
-            value={fleet}
-            onValue={(fleet) => edit({ fleet })}
+            value={project}
+            onValue={(project) => edit({ project })}
           />
           <Command
-            args={["deploy", "-f", source.compose ? "compose.yaml" : "vms.blixard.yaml", ...flag("--fleet", fleet)]}
+            args={["deploy", "-f", source.compose ? "compose.yaml" : "vms.blixard.yaml", ...flag("--project", project)]}
           />
           <div class="form-end">
             <button class={proposal ? undefined : "primary"}>Show plan</button>
@@ -92,7 +92,7 @@ export function FromFile() {
         {output && <Log label="Output of the deploy" text={output} />}
         {deployed && (
           <p class="note good">
-            The deploy is complete. <a href={clusterURL({ fleet: deployed })}>Show the fleet</a>
+            The deploy is complete. <a href={clusterURL({ project: deployed })}>Show the project</a>
           </p>
         )}
         <ProblemNote problem={task.problem} />

@@ -12,12 +12,12 @@ import { Table } from "../ui/Table";
 
 const tones: Record<string, Tone> = { new: "good", changed: "busy", removed: "bad" };
 
-/** The plan of a deploy. With warnings, the user must type the name of the fleet. */
+/** The plan of a deploy. With warnings, the user must type the name of the project. */
 export function Plan({ plan, obstacle, onAccept }: { plan: DeployPlan; obstacle?: Problem; onAccept: () => void }) {
   const [typedName, setTypedName] = useState("");
   const asksName = plan.warnings.length > 0;
   return (
-    <Section title={`Plan for ${plan.fleet}`}>
+    <Section title={`Plan for ${plan.project}`}>
       <Table
         label="Plan"
         rows={plan.items}
@@ -39,11 +39,11 @@ export function Plan({ plan, obstacle, onAccept }: { plan: DeployPlan; obstacle?
       {!plan.changes && <p class="note good">Nothing to change.</p>}
       {plan.changes && !obstacle && (
         <>
-          {asksName && <Input label={`Type ${plan.fleet} to confirm`} value={typedName} onValue={setTypedName} />}
+          {asksName && <Input label={`Type ${plan.project} to confirm`} value={typedName} onValue={setTypedName} />}
           <div class="form-end">
             <button
               class="primary"
-              disabled={!!outage.value || (asksName && typedName !== plan.fleet)}
+              disabled={!!outage.value || (asksName && typedName !== plan.project)}
               onClick={onAccept}
             >
               Deploy

@@ -48,7 +48,7 @@ export const canCancelMove = (vm: VM) =>
 
 export const isNixOS = (vm: VM) => vm.spec?.source.case === "nixos" || vm.spec?.source.case === "flake";
 export const hostOf = (vm: VM) => vm.status?.node ?? "";
-export const fleetOf = (vm: VM) => vm.annotations["blixard/fleet"] ?? "";
+export const projectOf = (vm: VM) => vm.annotations["blixard/project"] ?? "";
 /** Returns the memory that the user has asked for. The host reserves more for the kernel of a container image. */
 export const memoryOf = (vm: VM) => Number(vm.spec?.memoryBytes || vm.effectiveSpec?.memoryBytes || 0);
 

@@ -2,7 +2,7 @@ import { Hypervisor, Protocol, RestartPolicy } from "@api/spec";
 import { HealthState, type VM, type VMInterface } from "@api/vm";
 import { api } from "../api/client";
 import { Copies } from "../lists/Volumes";
-import { fleetOf, hostOf, memoryOf, sourceOf } from "../model/vm";
+import { projectOf, hostOf, memoryOf, sourceOf } from "../model/vm";
 import { useQuery } from "../state/query";
 import { clusterURL } from "../state/route";
 import { bytes, count, enumText, labelTexts, time } from "../text/format";
@@ -42,7 +42,7 @@ export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
 
 function Details({ vm }: { vm: VM }) {
   const { status, effectiveSpec: spec } = vm;
-  const fleet = fleetOf(vm);
+  const project = projectOf(vm);
   const labels = labelTexts(vm.labels).map((label) => <a href={clusterURL({ label })}>{label}</a>);
   const failure = status?.lastFailure;
   const kernelMemory = Number(spec?.memoryBytes ?? 0) - memoryOf(vm);
@@ -55,7 +55,7 @@ function Details({ vm }: { vm: VM }) {
     "Restart policy": enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),
     "Starts on this host": status?.startCount,
     "Last failure": failure && plain(`${time(failure.time)}: ${failure.message}`),
-    Fleet: fleet && <a href={clusterURL({ fleet })}>{plain(fleet)}</a>,
+    Project: project && <a href={clusterURL({ project })}>{plain(project)}</a>,
     Labels: labels.length > 0 && <span class="words">{labels}</span>,
     Created: time(vm.createTime),
     UID: vm.uid,

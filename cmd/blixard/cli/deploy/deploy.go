@@ -19,16 +19,16 @@ import (
 
 // Cmd is 'blixard deploy'.
 type Cmd struct {
-	Source string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
-	File   []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
-	Fleet  string   `short:"p" placeholder:"NAME" help:"Name of the fleet (default: that of the project, or blixard.fleet of the flake)."`
+	Source  string `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
+	File []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
+	Project string `short:"p" placeholder:"NAME" help:"Name of the project (default: the name in the files or of the directory, or blixard.project of the flake)."`
 
 	DryRun   bool `help:"Show the plan, and change no VM."`
 	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`
 	Rollback bool `help:"Return the VMs that the last deploy has changed to their earlier specs."`
-	Down     bool `help:"Delete the fleet's VMs, networks and secrets. Volumes and disks are kept."`
+	Down     bool `help:"Delete the project's VMs, networks and secrets. Volumes and disks are kept."`
 	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
-	Volumes  bool `help:"Also delete the fleet's unused volumes, and the disks of deleted VMs."`
+	Volumes  bool `help:"Also delete the project's unused volumes, and the disks of deleted VMs."`
 
 	Copies *uint32           `placeholder:"N" help:"Number of hosts that keep the data of each service (default 2 for images on three hosts)."`
 	On     map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
@@ -72,7 +72,7 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 	case c.Rollback && (c.Down || c.Volumes || c.Prune):
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
 	case !c.usesServices() && (len(c.Only)+len(c.Skip)+len(c.On) > 0 || c.Copies != nil || c.Pull || c.TakeOver != ""):
-		return failure.Usagef("--down and --rollback apply to the whole fleet as it is: remove --only, --skip, --on, --copies, --pull and --take-over")
+		return failure.Usagef("--down and --rollback apply to the whole project as it is: remove --only, --skip, --on, --copies, --pull and --take-over")
 	}
 	return draft.CopiesFlag(new(uint32), "--copies", c.Copies)
 }
@@ -96,18 +96,18 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 			return err
 		}
 	}
-	if err := checkFleetName(src.fleet.Name); err != nil {
+	if err := checkProjectName(src.project.Name); err != nil {
 		return err
 	}
 	if c.DryRun {
 		return c.deploy(ctx, s, src, 0)
 	}
-	return s.WithLock(rollout.Lock(src.fleet.Name), func(held context.Context, id uint64) error { return c.deploy(held, s, src, id) })
+	return s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, id uint64) error { return c.deploy(held, s, src, id) })
 }
 
-func checkFleetName(name string) error {
+func checkProjectName(name string) error {
 	if name != "" && !rollout.ValidName(name) {
-		return failure.Usagef("the name of the fleet is %q: use at most 63 letters, digits and hyphens", name)
+		return failure.Usagef("the name of the project is %q: use at most 63 letters, digits and hyphens", name)
 	}
 	return nil
 }
@@ -163,11 +163,11 @@ func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, text *blixardv
 	if s.Format.IsTable() && (c.DryRun || c.Down || !text.Changes) {
 		return nil
 	}
-	fleet := plan.Fleet.Name
-	if c.DryRun { // a VM may get the name of the fleet only with this deploy
-		fleet = ""
+	project := plan.Project.Name
+	if c.DryRun { // a VM may get the name of the project only with this deploy
+		project = ""
 	}
-	all, err := s.ListFleet(fleet, false)
+	all, err := s.ListProject(project, false)
 	if err != nil {
 		return err
 	}

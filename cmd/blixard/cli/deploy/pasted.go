@@ -59,7 +59,7 @@ func (d PastedDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error
 		}
 		return &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was deployed", Next: "show the plan again"}
 	}
-	return apiError(s.WithLock(rollout.Lock(src.fleet.Name), func(held context.Context, id uint64) error {
+	return apiError(s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, id uint64) error {
 		return defaultDeploy().deploy(held, s, src, id)
 	}))
 }
@@ -85,11 +85,11 @@ func changeOf(item *blixardv1.DeployItem) []string {
 }
 
 func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {
-	p, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetFleet())
+	p, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	return &source{fleet: deploy.FleetOf(p), project: p, origin: "the web console"}, checkFleetName(p.Name)
+	return &source{project: deploy.ProjectOf(p), files: p, origin: "the web console"}, checkProjectName(p.Name)
 }
 
 // errorDetail returns the three lines of a command's failure in the form of the API, or nil.

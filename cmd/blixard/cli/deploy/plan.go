@@ -19,7 +19,7 @@ import (
 
 // plan returns the plan for a source, and its description.
 func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	p, err := deploy.Plan(s.Context(), s.API, src.fleet, rollout.Options{
+	p, err := deploy.Plan(s.Context(), s.API, src.project, rollout.Options{
 		Owner: rollout.Owner{Source: src.origin}, Down: c.Down, Rollback: c.Rollback, Prune: c.Prune, DeleteData: c.Volumes,
 		Copies: *cmp.Or(c.Copies, new(uint32)), BuildHere: c.BuildHere,
 		NoBootCheck: !c.BootCheck, AllowFailedUnits: c.AllowFailedUnits, BootTimeoutMs: c.BootTimeout.Milliseconds(),
@@ -31,8 +31,8 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 		return nil, nil, err
 	}
 	text := deploy.Describe(p)
-	if src.project != nil && c.usesServices() {
-		text.Paths, text.Notes = src.project.Paths, append(text.Notes, src.project.Notes...)
+	if src.files != nil && c.usesServices() {
+		text.Paths, text.Notes = src.files.Paths, append(text.Notes, src.files.Notes...)
 	}
 	for _, name := range c.refreshedLater(src) {
 		text.Notes = append(text.Notes, "Each deploy pulls or builds the image of "+name+" again, and updates the service if the image differs.")
@@ -86,7 +86,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 		fmt.Fprintln(w, strings.TrimRight(line, " \n"))
 	}
 	if c.Down && len(plan.Items) == 0 {
-		fmt.Fprintf(w, "The cluster has no fleet %q.\n", src.fleet.Name)
+		fmt.Fprintf(w, "The cluster has no project %q.\n", src.project.Name)
 	}
 	if !plan.Changes {
 		fmt.Fprintln(w, "Nothing to change.")

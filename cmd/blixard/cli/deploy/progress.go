@@ -39,7 +39,7 @@ type progress struct {
 	condition blixardv1.VMCondition
 }
 
-// execute carries out a plan while a session has the lock of its fleet. ctx ends with that session.
+// execute carries out a plan while a session has the lock of its project. ctx ends with that session.
 func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout.Plan) error {
 	p, r := &progress{s: s, plan: plan, line: s.NewProgress()}, rollout.New(plan)
 	for _, c := range plan.Changes() {

@@ -24,14 +24,14 @@ import (
 
 const flakeFile = "flake.nix"
 
-// source is what a deploy has read. At most one of project and flake is set.
+// source is what a deploy has read. At most one of files and flake is set.
 type source struct {
-	fleet *rollout.Fleet
+	project *rollout.Project
 	// origin tells sources apart: see rollout.Owner.
-	origin  string
-	project *specfile.Fleet
-	flake   string  // a reference
-	nix     Builder // with --build-here
+	origin string
+	files *specfile.Project
+	flake  string // a reference
+	nix Builder // with --build-here
 	// unreadable is as in EvaluateFlakeResponse.
 	unreadable []string
 	// confirm returns an error unless the user accepts a plan.
@@ -79,7 +79,7 @@ func (c *Cmd) findFiles() ([]string, error) {
 	switch {
 	case len(found) == 0:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: realPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
-			Next: "name a file with -f; --down and --rollback also work with --fleet NAME alone"}
+			Next: "name a file with -f; --down and --rollback also work with --project NAME alone"}
 	case len(found) > 1:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: realPath(dir) + " has several sources", Next: "run " + strings.Join(choices, " or ")}
 	}
@@ -95,8 +95,8 @@ func realPath(path string) string {
 
 // openSource finds the source, and reads it as far as that needs no cluster.
 func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*source, error) {
-	src := &source{fleet: &rollout.Fleet{Name: c.Fleet}, confirm: confirm}
-	if !c.usesServices() && c.Fleet != "" && c.Source == "" && len(c.File) == 0 {
+	src := &source{project: &rollout.Project{Name: c.Project}, confirm: confirm}
+	if !c.usesServices() && c.Project != "" && c.Source == "" && len(c.File) == 0 {
 		return src, nil
 	}
 	files, err := c.findFiles()
@@ -117,9 +117,9 @@ func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*sourc
 		if src.origin = realPath(files[0]); project.IsSpecFile(files[0]) {
 			src.origin = filepath.Join(filepath.Dir(src.origin), "*.blixard.yaml")
 		}
-		src.project, err = project.Load(ctx, project.Options{Files: files, Name: c.Fleet, Profiles: c.Profile, EnvFiles: c.EnvFile, AllowPaths: c.AllowPath})
+		src.files, err = project.Load(ctx, project.Options{Files: files, Name: c.Project, Profiles: c.Profile, EnvFiles: c.EnvFile, AllowPaths: c.AllowPath})
 		if err == nil {
-			src.fleet = deploy.FleetOf(src.project)
+			src.project = deploy.ProjectOf(src.files)
 		}
 		return src, err
 	}
@@ -142,35 +142,35 @@ func (c *Cmd) selects(name string) bool {
 	return isWanted && !slices.Contains(c.Skip, name)
 }
 
-// resolve completes the fleet with what depends on the cluster, and applies --only, --skip and --on.
+// resolve completes the project with what depends on the cluster, and applies --only, --skip and --on.
 func (c *Cmd) resolve(s *session.Session, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
-	all, err := s.ListFleet(src.fleet.Name, false)
+	all, err := s.ListProject(src.project.Name, false)
 	if err != nil {
 		return err
 	}
-	existing, names := map[string]*blixardv1.VM{}, slices.Concat(src.fleet.Skipped, src.unreadable)
+	existing, names := map[string]*blixardv1.VM{}, slices.Concat(src.project.Skipped, src.unreadable)
 	for _, vm := range all.Vms {
-		if service := rollout.RecordOf(vm.Annotations).Service; rollout.IsMember(vm, src.fleet.Name) && src.fleet.Name != "" {
+		if service := rollout.RecordOf(vm.Annotations).Service; rollout.IsMember(vm, src.project.Name) && src.project.Name != "" {
 			if existing[service] == nil || len(vm.Spec.Shares) > 0 { // a live share is never replaced
 				existing[service], names = vm, append(names, service)
 			}
 		}
 	}
-	for _, service := range src.fleet.Services {
+	for _, service := range src.project.Services {
 		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: c.On})
 		names = append(names, service.Name)
 	}
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	for _, name := range slices.Concat(c.Only, c.Skip) { // a mistyped --skip would change the VM that it should protect
 		if !slices.Contains(names, name) {
-			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("neither the %s nor its fleet has a service named %q", src.noun(), name),
+			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("neither the %s nor its project has a service named %q", src.noun(), name),
 				Why: "the services are " + output.OneLine(strings.Join(names, ", ")), Next: "correct --only or --skip; nothing was changed"}
 		}
 	}
-	if p := src.project; p != nil {
+	if p := src.files; p != nil {
 		p.Services = slices.DeleteFunc(p.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
 		if err := project.Resolve(s, p, existing); err != nil {
 			return err
@@ -180,21 +180,21 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 				return err
 			}
 		}
-		src.fleet = deploy.FleetOf(p)
+		src.project = deploy.ProjectOf(p)
 	}
-	src.fleet.Skipped = slices.DeleteFunc(names, func(name string) bool {
+	src.project.Skipped = slices.DeleteFunc(names, func(name string) bool {
 		isUnknown := slices.Contains(src.unreadable, name) && existing[name] == nil // it may be a host
-		return isUnknown || c.selects(name) && !slices.Contains(src.fleet.Skipped, name)
+		return isUnknown || c.selects(name) && !slices.Contains(src.project.Skipped, name)
 	})
 	return nil
 }
 
 // refreshedLater returns the services whose source has each deploy pull or build their images. The question comes first.
 func (c *Cmd) refreshedLater(src *source) (names []string) {
-	if src.project == nil || c.Pull || !c.usesServices() {
+	if src.files == nil || c.Pull || !c.usesServices() {
 		return nil
 	}
-	for _, service := range src.project.Services {
+	for _, service := range src.files.Services {
 		if service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
 			names = append(names, service.Name)
 		}
@@ -204,8 +204,8 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 
 // provide gives the cluster the images, files and builds of a plan.
 func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
-	if src.project != nil && !c.Pull {
-		return project.Provide(s, src.project, false)
+	if src.files != nil && !c.Pull {
+		return project.Provide(s, src.files, false)
 	}
 	for _, g := range plan.Groups {
 		if src.nix != nil && slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.Build }) {
@@ -218,29 +218,29 @@ func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error
 	return nil
 }
 
-// readFlake evaluates a flake, and sets the fleet of its source.
+// readFlake evaluates a flake, and sets the project of its source.
 func (c *Cmd) readFlake(s *session.Session, src *source) error {
 	e, err := c.evaluateFlake(s, src)
-	switch src.fleet.Name = cmp.Or(c.Fleet, e.Fleet); {
+	switch src.project.Name = cmp.Or(c.Project, e.Project); {
 	case err != nil:
 		return err
-	case e.Fleet != "" && e.Fleet != src.fleet.Name:
-		return failure.Usagef("--fleet is %s, and blixard.fleet of the flake is %q: leave out --fleet", c.Fleet, e.Fleet)
-	case c.Prune && src.fleet.Name == "":
-		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet",
+	case e.Project != "" && e.Project != src.project.Name:
+		return failure.Usagef("--project is %s, and blixard.project of the flake is %q: leave out --project", c.Project, e.Project)
+	case c.Prune && src.project.Name == "":
+		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the project",
 			Why:  "without one, a flake would delete the VMs of other flakes",
-			Next: `set blixard.fleet = "NAME" in the flake, or use --fleet NAME`}
+			Next: `set blixard.project = "NAME" in the flake, or use --project NAME`}
 	case c.Prune && len(e.Unreadable) > 0:
 		return &failure.Failure{Code: failure.ExitError, What: "--prune needs the names of all VMs in the flake",
 			Why:  "nixosConfigurations." + output.OneLine(e.Unreadable[0]) + " can't be evaluated, and may contain VMs",
 			Next: "correct it, or leave out --prune; nothing was changed"}
-	case len(e.Vms)+len(e.Skipped)+len(e.Unreadable) == 0 && e.Fleet == "":
+	case len(e.Vms)+len(e.Skipped)+len(e.Unreadable) == 0 && e.Project == "":
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + src.flake + " has no VMs",
 			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix"}
 	}
-	src.fleet.Skipped, src.fleet.Partial, src.unreadable = e.Skipped, len(e.Unreadable) > 0, e.Unreadable
+	src.project.Skipped, src.project.Partial, src.unreadable = e.Skipped, len(e.Unreadable) > 0, e.Unreadable
 	for _, vm := range e.Vms {
-		src.fleet.Services = append(src.fleet.Services, &rollout.Service{
+		src.project.Services = append(src.project.Services, &rollout.Service{
 			Name: vm.Name, Spec: vm.Spec, Replicas: vm.Replicas, BuildInputs: vm.BuildInputs, TakeOver: draft.ParseTakeOver(c.TakeOver, vm.Name)})
 	}
 	return nil

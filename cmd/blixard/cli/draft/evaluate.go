@@ -13,10 +13,10 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// EvaluatedFlake is the VMs of a flake, and its output blixard.fleet.
+// EvaluatedFlake is the VMs of a flake, and its output blixard.project.
 type EvaluatedFlake struct {
-	Fleet string
-	Vms   []*blixardv1.FlakeVM
+	Project string
+	Vms     []*blixardv1.FlakeVM
 	// See EvaluateFlakeResponse.
 	Skipped, Unreadable []string
 }
@@ -37,7 +37,7 @@ func EvaluateFlake(s *session.Session, req *blixardv1.EvaluateFlakeRequest) (e E
 	}
 	defer stream.Close()
 	for stream.Receive() {
-		e.Fleet = cmp.Or(e.Fleet, stream.Msg().Fleet)
+		e.Project = cmp.Or(e.Project, stream.Msg().Project)
 		e.Skipped, e.Unreadable = append(e.Skipped, stream.Msg().Skipped...), append(e.Unreadable, stream.Msg().Unreadable...)
 		if vm := stream.Msg().Vm; vm != nil {
 			e.Vms = append(e.Vms, vm)

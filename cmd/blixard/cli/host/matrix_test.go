@@ -40,9 +40,9 @@ func putFile(t *testing.T, path, content string) {
 	}
 }
 
-// writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
-func writeFleetFlake(t *testing.T) string {
-	flake, err := os.ReadFile(repository + "/testdata/fleet-flake/flake.nix")
+// writeProjectFlake returns a directory with testdata/project-flake and the real inputs.
+func writeProjectFlake(t *testing.T) string {
+	flake, err := os.ReadFile(repository + "/testdata/project-flake/flake.nix")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,16 +58,16 @@ func writeFleetFlake(t *testing.T) string {
 	return dir
 }
 
-func TestMatrixFleet(t *testing.T) {
-	dir := writeFleetFlake(t)
+func TestMatrixProject(t *testing.T) {
+	dir := writeProjectFlake(t)
 	local, err := OpenBuilder(os.Getenv("BLIXARD_NIX"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer local.Close()
 	e, err := local.EvaluateFlake(t.Context(), dir, nil)
-	if err != nil || e.Fleet != "shop" || len(e.Vms) != 3 {
-		t.Fatalf("the fleet %q has %d VMs: %v", e.Fleet, len(e.Vms), err)
+	if err != nil || e.Project != "shop" || len(e.Vms) != 3 {
+		t.Fatalf("the project %q has %d VMs: %v", e.Project, len(e.Vms), err)
 	}
 	if !slices.ContainsFunc(e.Vms[2].BuildInputs, func(p string) bool { return strings.HasPrefix(p, "nginx 1.") }) {
 		t.Errorf("web is built from %q", e.Vms[2].BuildInputs)

@@ -23,7 +23,7 @@ import (
 type localNix struct {
 	builder *nix.Builder
 	dir     string
-	fleet   *nix.Fleet
+	project *nix.Project
 }
 
 // OpenBuilder implements deploy.BuilderOpener.
@@ -64,14 +64,14 @@ func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected
 	}
 	record, _ := resource.SpecRecord(d.Spec, false) // a spec with only a flake always converts
 	selection := nix.Selection{Only: selected.GetOnly(), Skip: selected.GetSkip()}
-	l.fleet, err = l.builder.Evaluate(ctx, record.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
+	l.project, err = l.builder.Evaluate(ctx, record.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(contents[digest])), nil
 	})
 	if err != nil {
 		return e, draft.NixFailure(err)
 	}
-	vms, err := daemon.FlakeVMs(record.GetFlake(), l.fleet)
-	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms, Skipped: l.fleet.Skipped, Unreadable: l.fleet.Unreadable}, err
+	vms, err := daemon.FlakeVMs(record.GetFlake(), l.project)
+	return draft.EvaluatedFlake{Project: l.project.Name, Vms: vms, Skipped: l.project.Skipped, Unreadable: l.project.Unreadable}, err
 }
 
 // UploadClosure implements deploy.Builder.
@@ -82,7 +82,7 @@ func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixard
 	}
 	defer f.Close()
 	os.Remove(f.Name())
-	vm := l.fleet.VMs[slices.IndexFunc(l.fleet.VMs, func(vm nix.FleetVM) bool { return vm.Name == name })]
+	vm := l.project.VMs[slices.IndexFunc(l.project.VMs, func(vm nix.ProjectVM) bool { return vm.Name == name })]
 	if err := l.builder.BuildClosure(s.Context(), vm, f, s.Err); err != nil {
 		return draft.NixFailure(err)
 	}

@@ -20,10 +20,10 @@ func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.List
 	})
 }
 
-// ListFleet returns the VMs with the annotation of a fleet, or all VMs if its name is empty.
-func (s *Session) ListFleet(name string, stale bool) (*blixardv1.ListVMsResponse, error) {
+// ListProject returns the VMs with the annotation of a project, or all VMs if its name is empty.
+func (s *Session) ListProject(name string, stale bool) (*blixardv1.ListVMsResponse, error) {
 	return client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Fleet: name})
+		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Project: name})
 	})
 }
 

@@ -24,7 +24,7 @@ import (
 // LogsCmd is 'blixard logs'.
 type LogsCmd struct {
 	Name       string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
-	Fleet      string `placeholder:"NAME" help:"Show the output of all VMs of this fleet instead."`
+	Project    string `placeholder:"NAME" help:"Show the output of all VMs of this project instead."`
 	Follow     bool   `short:"f" help:"Show new output until the VM ends."`
 	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
 	Timestamps bool   `short:"t" help:"Begin each line with its time."`
@@ -36,8 +36,8 @@ type LogsCmd struct {
 }
 
 func (c *LogsCmd) Run(s *session.Session) error {
-	if (c.Name == "") == (c.Fleet == "") {
-		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --fleet NAME")}
+	if (c.Name == "") == (c.Project == "") {
+		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --project NAME")}
 	}
 	tail, err := strconv.Atoi(c.Tail)
 	if c.Tail == "all" || tail < 0 {
@@ -48,8 +48,8 @@ func (c *LogsCmd) Run(s *session.Session) error {
 	if err := cmp.Or(docker.ParseTime(&c.since, "--since", c.Since), docker.ParseTime(&c.until, "--until", c.Until)); err != nil {
 		return err
 	}
-	if c.lines = tail; c.Fleet != "" {
-		return c.showFleet(s)
+	if c.lines = tail; c.Project != "" {
+		return c.showProject(s)
 	}
 	return c.show(s, c.Name, output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes))
 }
@@ -74,7 +74,7 @@ func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer
 		defer time.AfterFunc(time.Until(out.Until), ended).Stop()
 	}
 	go func() {
-		for ; running.Err() == nil && c.Fleet == ""; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
+		for ; running.Err() == nil && c.Project == ""; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
 			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: name, Condition: session.VMStopped}); err == nil {
 				ended()
 			}

@@ -17,7 +17,7 @@ type PsCmd struct {
 	All     bool     `short:"a" help:"Also list VMs that have ended."`
 	Quiet   bool     `short:"q" help:"Print only the names."`
 	Filter  []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this name, label, status, exit code (exited), ... Repeatable."`
-	Fleet   string   `placeholder:"NAME" help:"Only the VMs of this fleet."`
+	Project string   `placeholder:"NAME" help:"Only the VMs of this project."`
 	Format  string   `placeholder:"TEMPLATE" help:"Go template with Docker's fields, such as '{{.Names}} {{.Status}}', or json."`
 	Last    uint     `short:"n" placeholder:"N" help:"List the newest N VMs, in any state."`
 	Latest  bool     `short:"l" help:"List the newest VM, in any state."`
@@ -29,7 +29,7 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	list, err := s.ListFleet(c.Fleet, false)
+	list, err := s.ListProject(c.Project, false)
 	if err != nil {
 		return err
 	}
@@ -58,8 +58,8 @@ func (c *PsCmd) Run(s *session.Session) error {
 
 // selectVMs returns the VMs that the flags select, the newest first.
 func (c *PsCmd) selectVMs(vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
-	if c.Fleet != "" {
-		vms = keepFleet(vms, c.Fleet)
+	if c.Project != "" {
+		vms = keepProject(vms, c.Project)
 	}
 	if c.Latest {
 		c.Last = cmp.Or(c.Last, 1)

@@ -62,10 +62,10 @@ func (c *unshareCmd) Run(s *session.Session) error {
 	return s.Print(vm, vmview.Table(vm))
 }
 
-// volumeFor returns the name of the volume for a share. In a fleet, a deploy finds it also after the VM's deletion.
+// volumeFor returns the name of the volume for a share. In a project, a deploy finds it also after the VM's deletion.
 func volumeFor(vm *blixardv1.VM, share *blixardv1.Share) string {
-	f := specfile.Fleet{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
-	return project.LocalVolumeName(cmp.Or(vm.Annotations[vmspec.FleetAnnotation], vm.Name), f.Relative(share.Source))
+	f := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
+	return project.LocalVolumeName(cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name), f.Relative(share.Source))
 }
 
 func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
@@ -94,8 +94,8 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 // replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d, annotations := draft.Of(vm), map[string]string{}
-	if fleet, ok := vm.Annotations[vmspec.FleetAnnotation]; ok {
-		annotations[vmspec.FleetAnnotation], annotations[vmspec.RecordAnnotation] = fleet, vm.Annotations[vmspec.RecordAnnotation]
+	if name, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
+		annotations[vmspec.ProjectAnnotation], annotations[vmspec.RecordAnnotation] = name, vm.Annotations[vmspec.RecordAnnotation]
 	}
 	shares := slices.DeleteFunc(slices.Clone(vm.Spec.Shares), func(share *blixardv1.Share) bool { return !isLiveShare(share) })
 	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, isLiveShare)

@@ -2885,7 +2885,7 @@ type VMSpec struct {
 	CpuShares uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	// At most 32. The host passes the values to the guest's agent at each start.
 	Secrets []*SecretMount `protobuf:"bytes,690,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// NAME or FLEET/NAME. The VMs with the same value are the replicas of one service.
+	// NAME or PROJECT/NAME. The VMs with the same value are the replicas of one service.
 	Service       string `protobuf:"bytes,710,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -294,8 +294,8 @@ type Source struct {
 	Text  string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
 	// The text is a compose file. Otherwise, it is a spec file.
 	Compose bool `protobuf:"varint,2,opt,name=compose,proto3" json:"compose,omitempty"`
-	// As 'blixard deploy --fleet' (default: the name in the text).
-	Fleet         string `protobuf:"bytes,3,opt,name=fleet,proto3" json:"fleet,omitempty"`
+	// As 'blixard deploy --project' (default: the name in the text).
+	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -344,9 +344,9 @@ func (x *Source) GetCompose() bool {
 	return false
 }
 
-func (x *Source) GetFleet() string {
+func (x *Source) GetProject() string {
 	if x != nil {
-		return x.Fleet
+		return x.Project
 	}
 	return ""
 }
@@ -569,11 +569,11 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x05layer\x18\x05 \x01(\x04R\x05layer\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"P\n" +
 	"\x06Source\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
-	"\acompose\x18\x02 \x01(\bR\acompose\x12\x14\n" +
-	"\x05fleet\x18\x03 \x01(\tR\x05fleet\"C\n" +
+	"\acompose\x18\x02 \x01(\bR\acompose\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"C\n" +
 	"\x11PlanDeployRequest\x12.\n" +
 	"\x06source\x18\x01 \x01(\v2\x16.blixard.web.v1.SourceR\x06source\"o\n" +
 	"\x12PlanDeployResponse\x12*\n" +

@@ -1162,8 +1162,8 @@ class VMSelection(TypedDict, total=False):
 
 class EvaluateFlakeResponse(TypedDict, total=False):
     """EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat."""
-    # The output blixard.fleet of the flake.
-    fleet: str
+    # The output blixard.project of the flake.
+    project: str
     vm: FlakeVM
     # The names of the VMs that the selection leaves out.
     skipped: list[str]
@@ -1248,7 +1248,7 @@ class VMSpec(TypedDict, total=False):
     cpuShares: int
     # Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
     secrets: list[SecretMount]
-    # Makes the VM a replica of a service: NAME, or FLEET/NAME. NAME and the VM's aliases have one address
+    # Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
     # in each of its networks. That address and the published ports lead to the healthy replicas.
     service: str
 
@@ -2268,7 +2268,7 @@ class DeleteSecretRequest(TypedDict, total=False):
 
 class CreateSessionRequest(TypedDict, total=False):
     requestId: str
-    # A name such as fleet/shop that only one session has at a time, with the syntax of a label.
+    # A name such as project/shop that only one session has at a time, with the syntax of a label.
     # ALREADY_EXISTS: another session has it.
     lock: str
 
@@ -2689,8 +2689,8 @@ class ListVMsRequest(TypedDict, total=False):
     hostPort: int
     # The number of ports from host_port of which one is enough (default 1).
     hostPortCount: int
-    # Only VMs with this value of the annotation blixard/fleet.
-    fleet: str
+    # Only VMs with this value of the annotation blixard/project.
+    project: str
 
 
 class ListVMsResponse(TypedDict, total=False):

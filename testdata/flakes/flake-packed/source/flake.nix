@@ -3,7 +3,7 @@
 # of the machine that it is built on. Whoever wants it to boot puts a file beside
 # this one, called here, which says where they are: see scripts/microvm-run.
 #
-# A file fleet.nix adds outputs. It is a function of `guest`, which returns a stand-in for
+# A file project.nix adds outputs. It is a function of `guest`, which returns a stand-in for
 # a NixOS system with microvm.nix.
 {
   outputs = _:
@@ -31,5 +31,5 @@
       };
     in
     { packages.x86_64-linux.packed = runner { }; }
-    // (if builtins.pathExists ./fleet.nix then import ./fleet.nix guest else { });
+    // (if builtins.pathExists ./project.nix then import ./project.nix guest else { });
 }

@@ -44,7 +44,7 @@ var baseImage = regexp.MustCompile(`(?im)(?:^\s*FROM\s+(?:--\S+\s+)*|\bfrom=)([^
 
 // linkBuilds gives a build to the services that only name its image, and finds the bases of each build.
 // A deploy of some services then needs no others.
-func linkBuilds(f *specfile.Fleet) error {
+func linkBuilds(f *specfile.Project) error {
 	builderOf := func(image string) *specfile.Service {
 		return find(f.Services, func(s *specfile.Service) bool {
 			return s.Build != nil && strings.TrimSuffix(s.Spec.GetImage().Reference, ":latest") == strings.TrimSuffix(image, ":latest")
@@ -84,7 +84,7 @@ func appendWithBases(list []*specfile.Build, b *specfile.Build) []*specfile.Buil
 }
 
 // nameBuild sets the tag of a built image.
-func nameBuild(f *specfile.Fleet, service *specfile.Service) error {
+func nameBuild(f *specfile.Project, service *specfile.Service) error {
 	skips := func(path string) bool {
 		isSecret := slices.Contains(f.SecretPaths, path) // viewers see the tag, and could test passwords against it
 		isWritten := slices.ContainsFunc(f.Services, func(s *specfile.Service) bool {

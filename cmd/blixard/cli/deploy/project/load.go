@@ -55,7 +55,7 @@ type Options struct {
 }
 
 // Load reads compose files or spec files.
-func Load(ctx context.Context, o Options) (*specfile.Fleet, error) {
+func Load(ctx context.Context, o Options) (*specfile.Project, error) {
 	isSpec := IsSpecFile(o.Files[0])
 	if slices.ContainsFunc(o.Files, func(path string) bool { return IsSpecFile(path) != isSpec }) {
 		return nil, failure.Usagef("compose files can't be combined with spec files")
@@ -71,30 +71,30 @@ func Load(ctx context.Context, o Options) (*specfile.Fleet, error) {
 		return nil, failure.Usagef("%v", cmp.Or(badFile, badEnvFile, err))
 	}
 	m.dir = filepath.Dir(files[0])
-	fleet, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
+	p, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
 	if err != nil {
 		return nil, err
 	}
-	fleet.Paths = m.paths()
-	return fleet, linkBuilds(fleet)
+	p.Paths = m.paths()
+	return p, linkBuilds(p)
 }
 
 // LoadPasted reads the text of one file, which can use neither other files nor the environment. The name may be empty.
-func LoadPasted(ctx context.Context, text string, isCompose bool, name string) (*specfile.Fleet, error) {
+func LoadPasted(ctx context.Context, text string, isCompose bool, name string) (*specfile.Project, error) {
 	return read(ctx, specfile.Pasted(text), !isCompose, compose.Options{Files: []string{specfile.PastedFile}, Name: name})
 }
 
-func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Options) (fleet *specfile.Fleet, err error) {
+func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Options) (p *specfile.Project, err error) {
 	if isSpec {
-		fleet, err = specfile.ReadFleet(m, o.Files...)
-		fleet.Name = cmp.Or(o.Name, fleet.Name, compose.DefaultName(fleet.Dir))
+		p, err = specfile.ReadProject(m, o.Files...)
+		p.Name = cmp.Or(o.Name, p.Name, compose.DefaultName(p.Dir))
 	} else {
-		fleet, err = compose.Load(ctx, m, o)
+		p, err = compose.Load(ctx, m, o)
 	}
 	if err == nil {
-		err = compose.Validate(fleet)
+		err = compose.Validate(p)
 	}
-	return fleet, explain(err)
+	return p, explain(err)
 }
 
 // explain turns the mistakes of a project into one failure. Their texts may come from a stranger.

@@ -43,7 +43,7 @@ func describe(t *testing.T, dir string, allowed ...string) string {
 	if err != nil {
 		return strings.ReplaceAll(err.Error(), filepath.Dir(dir), "") + "\n"
 	}
-	fmt.Fprintf(&b, "fleet %s, inactive %v\npaths %v\n%s\n", f.Name, f.Inactive, f.Paths, strings.Join(f.Notes, "\n"))
+	fmt.Fprintf(&b, "project %s, inactive %v\npaths %v\n%s\n", f.Name, f.Inactive, f.Paths, strings.Join(f.Notes, "\n"))
 	for _, s := range f.Services {
 		spec, _ := s.Marshal()
 		fmt.Fprintf(&b, "\n# %s: %d replicas, %v %+v %+v\n", s.Position, *cmp.Or(s.Replicas, new(uint32(1))), s.Annotations, s.DependsOn, s.Update)

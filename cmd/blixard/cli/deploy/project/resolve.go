@@ -21,9 +21,9 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
-// Resolve completes the specs of a fleet with local mounts, digests, free ports and the names of built images.
+// Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
 // existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
-func Resolve(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
+func Resolve(s *session.Session, f *specfile.Project, existing map[string]*blixardv1.VM) error {
 	defer s.SuspendTimeout()()
 	choosePorts(s, f, existing)
 	p := s.NewProgress()
@@ -69,7 +69,7 @@ func portsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
 }
 
 // choosePorts gives each port without a host port the one of an earlier deploy, or else a free one.
-func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) {
+func choosePorts(s *session.Session, f *specfile.Project, existing map[string]*blixardv1.VM) {
 	var missing []*blixardv1.PortForward
 	var taken []uint32
 	for _, service := range f.Services {
@@ -98,20 +98,20 @@ func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*bli
 const localPrefix = "local-"
 
 // LocalVolumeName returns the name of the volume with the copy of a local directory.
-func LocalVolumeName(fleet, path string) string {
-	return fmt.Sprintf("%.24s_%s%.16s-%.4x", fleet, localPrefix, compose.DefaultName(path), sha256.Sum256([]byte(fleet+"/"+path)))
+func LocalVolumeName(project, path string) string {
+	return fmt.Sprintf("%.24s_%s%.16s-%.4x", project, localPrefix, compose.DefaultName(path), sha256.Sum256([]byte(project+"/"+path)))
 }
 
 // A mounter adds the local mounts of one service to its spec.
 type mounter struct {
 	s        *session.Session
-	fleet    *specfile.Fleet
+	project  *specfile.Project
 	service  *specfile.Service
 	existing map[string]*blixardv1.VM
 }
 
 func (m mounter) notef(format string, args ...any) {
-	m.fleet.Notes = append(m.fleet.Notes, m.service.Name+": "+fmt.Sprintf(format, args...))
+	m.project.Notes = append(m.project.Notes, m.service.Name+": "+fmt.Sprintf(format, args...))
 }
 
 // add adds a copy, a live share or a volume. A writable mount keeps the form that has its data.
@@ -120,8 +120,8 @@ func (m mounter) add(mount specfile.LocalMount, name string) error {
 		m.addCopy(mount)
 		return nil
 	}
-	spec, old, shown := m.service.Spec, m.existing[m.service.Name], m.fleet.Relative(mount.Source)
-	volume := LocalVolumeName(m.fleet.Name, shown)
+	spec, old, shown := m.service.Spec, m.existing[m.service.Name], m.project.Relative(mount.Source)
+	volume := LocalVolumeName(m.project.Name, shown)
 	stored, err := m.s.API.Volume.GetVolume(m.s.Context(), &blixardv1.GetVolumeRequest{Name: volume})
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return err
@@ -173,7 +173,7 @@ func (m mounter) addCopy(mount specfile.LocalMount) {
 	if _, err := os.Stat(mount.Source); os.IsNotExist(err) && mount.File == nil {
 		image.Guest = cmp.Or(image.Guest, &blixardv1.GuestOptions{})
 		image.Guest.Tmpfs = append(image.Guest.Tmpfs, mount.Target+":ro")
-		m.notef("%s does not exist, so %s is an empty directory", m.fleet.Relative(mount.Source), mount.Target)
+		m.notef("%s does not exist, so %s is an empty directory", m.project.Relative(mount.Source), mount.Target)
 		return
 	}
 	files := &blixardv1.MountedFiles{Source: &blixardv1.ImageRef{}, MountPoint: mount.Target}
@@ -183,14 +183,14 @@ func (m mounter) addCopy(mount specfile.LocalMount) {
 }
 
 func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
-	if n := m.service.Replicas; n != nil && *n > 1 || find(m.fleet.Volumes, func(v *specfile.Volume) bool { return v.Name == name }) != nil {
+	if n := m.service.Replicas; n != nil && *n > 1 || find(m.project.Volumes, func(v *specfile.Volume) bool { return v.Name == name }) != nil {
 		return explain(specfile.Errors{{Position: mount.Position, Advice: "add :ro, or use a named volume with x-blixard: {per_replica: true}",
-			Message: m.fleet.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume"}})
+			Message: m.project.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume"}})
 	}
 	if err := m.addFirstFiles(mount, name); err != nil {
 		return err
 	}
-	m.fleet.Volumes = append(m.fleet.Volumes,
+	m.project.Volumes = append(m.project.Volumes,
 		&specfile.Volume{Resource: specfile.Resource{Name: name, Position: mount.Position}, Spec: &blixardv1.VolumeSpec{}})
 	m.service.Spec.Volumes = append(m.service.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
 	return nil
@@ -221,8 +221,8 @@ func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
 	return nil
 }
 
-// Provide gives the cluster the files and images of a resolved fleet. With pull, it also follows moved tags, and builds again.
-func Provide(s *session.Session, f *specfile.Fleet, pull bool) error {
+// Provide gives the cluster the files and images of a resolved project. With pull, it also follows moved tags, and builds again.
+func Provide(s *session.Session, f *specfile.Project, pull bool) error {
 	defer s.SuspendTimeout()()
 	provided := map[string]bool{}
 	for _, service := range f.Services {

@@ -17,19 +17,19 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
-func keepFleet(vms []*blixardv1.VM, fleet string) []*blixardv1.VM {
-	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsMember(vm, fleet) })
+func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
+	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsMember(vm, project) })
 }
 
-// showFleet shows the logs of all VMs of a fleet. With --follow, it also finds those that a later deploy creates.
-func (c *LogsCmd) showFleet(s *session.Session) error {
-	all, err := s.ListFleet(c.Fleet, false)
+// showProject shows the logs of all VMs of a project. With --follow, it also finds those that a later deploy creates.
+func (c *LogsCmd) showProject(s *session.Session) error {
+	all, err := s.ListProject(c.Project, false)
 	if err != nil {
 		return err
 	}
-	vms, width := keepFleet(all.Vms, c.Fleet), 0
+	vms, width := keepProject(all.Vms, c.Project), 0
 	if len(vms) == 0 {
-		return &failure.Failure{Code: failure.ExitNotFound, What: "the fleet " + c.Fleet + " has no VMs", Next: "check the name, or run 'blixard deploy'"}
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the project " + c.Project + " has no VMs", Next: "check the name, or run 'blixard deploy'"}
 	}
 	for _, vm := range vms {
 		width = max(width, len(vm.Name))
@@ -66,8 +66,8 @@ func (c *LogsCmd) showFleet(s *session.Session) error {
 			return context.Cause(s.Context())
 		case <-time.After(2 * time.Second):
 		}
-		all, _ = s.ListFleet(c.Fleet, true) // the logs continue during an outage
-		vms = keepFleet(all.GetVms(), c.Fleet)
+		all, _ = s.ListProject(c.Project, true) // the logs continue during an outage
+		vms = keepProject(all.GetVms(), c.Project)
 	}
 }
 

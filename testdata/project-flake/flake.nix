@@ -1,4 +1,4 @@
-# VMs in the three places where users have them. TestMatrixFleet replaces each @INPUT@.
+# VMs in the three places where users have them. TestMatrixProject replaces each @INPUT@.
 {
   inputs = {
     nixpkgs.url = "@nixpkgs@";
@@ -29,7 +29,7 @@
       systems = [ "x86_64-linux" ];
       imports = [ inputs.blixard.flakeModules.default ];
 
-      blixard.fleet = "shop";
+      blixard.project = "shop";
       blixard.modules = [ ({ inputs, ... }: { imports = [ "${inputs.sops-nix}/modules/sops" ]; }) ];
       blixard.vms.web = {
         vcpus = 2;

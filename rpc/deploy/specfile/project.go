@@ -7,9 +7,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Fleet describes all that one deploy creates, independently of its source. Each list is sorted by name.
+// Project describes all that one deploy creates, independently of its source. Each list is sorted by name.
 // Volumes, networks and secrets have their names in the cluster, which the specs of the services use.
-type Fleet struct {
+type Project struct {
 	Name     string
 	Dir      string // of the first file
 	Services []*Service
@@ -26,7 +26,7 @@ type Fleet struct {
 	Notes []string
 }
 
-// Service is a number of VMs with the same spec. The name is unique only in its fleet.
+// Service is a number of VMs with the same spec. The name is unique only in its project.
 type Service struct {
 	VM
 	Annotations map[string]string
@@ -53,7 +53,7 @@ const (
 	Completed Condition = "service_completed_successfully"
 )
 
-// Dependency is another service of the fleet that is deployed first.
+// Dependency is another service of the project that is deployed first.
 type Dependency struct {
 	Service   string
 	Condition Condition
@@ -83,7 +83,7 @@ type Build struct {
 	Flags []string
 	// Always means that each deploy runs the builder, even if no input has changed.
 	Always bool
-	// Bases are the builds of the fleet whose images the Dockerfile names.
+	// Bases are the builds of the project whose images the Dockerfile names.
 	Bases []*Build
 }
 
@@ -102,10 +102,10 @@ type File struct {
 	UID, GID, Mode uint32
 }
 
-// Machine is the user's machine, as far as the files of a fleet may use it. Relative paths begin in Fleet.Dir.
+// Machine is the user's machine, as far as the files of a project may use it. Relative paths begin in Project.Dir.
 // An [*Error] of a method has no position yet.
 type Machine interface {
-	// Resolve returns a path without links, or an error if the fleet must not read it. The path need not exist.
+	// Resolve returns a path without links, or an error if the project must not read it. The path need not exist.
 	Resolve(path string) (string, error)
 	// Stat resolves a path, and describes its file.
 	Stat(path string) (fs.FileInfo, error)
@@ -146,7 +146,7 @@ type Resource struct {
 	External bool
 }
 
-// Volume is a volume of a fleet.
+// Volume is a volume of a project.
 type Volume struct {
 	Resource
 	Spec *blixardv1.VolumeSpec // a field that is 0 has its default, or keeps its value
@@ -154,13 +154,13 @@ type Volume struct {
 	PerReplica bool
 }
 
-// Network is a network of a fleet.
+// Network is a network of a project.
 type Network struct {
 	Resource
 	Spec *blixardv1.NetworkSpec
 }
 
-// Secret is a secret of a fleet.
+// Secret is a secret of a project.
 type Secret struct {
 	Resource
 	Value []byte

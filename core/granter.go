@@ -114,7 +114,7 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if h.Unsearched && m.Searched && l.now.Boot-v.foundProposedAt >= hostProposalRetry {
 		v.foundProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{
-			NodeId: n.Id, Found: m.Found, Volumes: m.Volumes.GetVolumes(), LeftBehind: m.LeftBehind,
+			NodeId: n.Id, Found: m.Found, Volumes: m.Volumes.GetVolumes(), Orphaned: m.Orphaned,
 		}}})
 	}
 	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) || mutant.On("RebootAtOnce") && h.BootId != m.BootId {

@@ -76,7 +76,7 @@ type host struct {
 type inventory struct {
 	hasInventory   bool
 	inheritedPages []shim.Page // lease pages left by the previous daemon
-	leftBehind     []*logv1.FoundVM
+	orphaned       []*logv1.FoundVM
 }
 
 // lastAnswer describes the newest answer to a Sync.
@@ -135,7 +135,7 @@ func (h *host) handleObserved(o Observed) {
 		h.appliedSnapshotRevision, h.missingSnapshots = o.Kept, o.Missing
 	}
 	h.hasInventory = h.hasInventory || o.Inventory
-	h.inheritedPages, h.leftBehind = append(h.inheritedPages, o.Pages...), append(h.leftBehind, o.LeftBehind...)
+	h.inheritedPages, h.orphaned = append(h.inheritedPages, o.Pages...), append(h.orphaned, o.Orphaned...)
 	h.lapsed = h.lapsed || o.Lapsed != 0 && o.Lapsed == h.epoch
 	for _, r := range o.Reports {
 		u := h.ensureUnit(r.Instance.UID)
@@ -318,7 +318,7 @@ func (h *host) maybeSync() {
 		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(), RoutedRevision: h.network.routedRevision, Withdrawing: h.network.withdrawing,
 	}
 	if h.epoch == 0 {
-		s.Alive, s.LeftBehind = h.aliveVMs(), h.leftBehind
+		s.Alive, s.Orphaned = h.aliveVMs(), h.orphaned
 	}
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !news {

@@ -33,7 +33,7 @@ const (
 	// instance's report shows the resulting lease.
 	Rebind
 	// Remove removes the instance's files, and fails while the instance has a process. Files with data
-	// are deleted only if Action.Disposal names them. Otherwise they are moved to the left-behind files.
+	// are deleted only if Action.Disposal names them. Otherwise they are moved to the orphaned files.
 	Remove
 	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. The only
 	// answer is Observed.Lapsed, if a page to extend has expired.

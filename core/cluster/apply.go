@@ -40,7 +40,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if resp == nil {
 		resp = &logv1.Response{}
 	}
-	tx.leaveVolumesBehind()
+	tx.orphanVolumes()
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 	tx.placePending()

@@ -68,7 +68,7 @@ func TestOutdatedWriterYieldsToItsMirror(t *testing.T) {
 
 	s.fenceHost(s.ant, false)
 	wantFields(t, s.Volume("data"), fields{"NodeId": s.bee})
-	wantEqual(t, copies.On(s.Volume("data"), s.ant) == nil, true) // the old file is left behind
+	wantEqual(t, copies.On(s.Volume("data"), s.ant) == nil, true) // the old file is orphaned
 }
 
 func TestOnlyCopyThatIsOutdated(t *testing.T) {

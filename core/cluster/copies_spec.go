@@ -314,10 +314,10 @@ func (s *State) mayHaveKeptDisks(uid string) bool {
 	return kept || !isKnown && s.tombstoneCount >= s.retention.Removals
 }
 
-// leaveVolumesBehind drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then
+// orphanVolumes drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then
 // reports its copy as an orphan. The operation itself can't do this, because it holds a copy of a node.
-func (tx *tx) leaveVolumesBehind() {
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(tx.leftVolumes))) {
+func (tx *tx) orphanVolumes() {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(tx.volumesToOrphan))) {
 		reserved := copies.Reservations(tx.Volume(name))
 		for _, id := range slices.Sorted(maps.Keys(reserved)) {
 			if n := tx.Node(id); n.GetHost() != nil {

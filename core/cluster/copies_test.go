@@ -181,7 +181,7 @@ func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 	s.apply(&logv1.PlaceOp{})
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
 	_, orders := s.VolumeOrders(s.ant)
-	wantEqual(t, len(orders), 0) // the host keeps its files as left-behind disks
+	wantEqual(t, len(orders), 0) // the host keeps its files as orphaned disks
 	s.runHosts()
 	s.wantInSync(s.bee, s.cat)
 }

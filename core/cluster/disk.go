@@ -86,7 +86,7 @@ func (tx *tx) newDisk(vm *logv1.VM, name string) *logv1.VMDisk {
 // not restricted while that host is unschedulable, unless the host is about to get its lease.
 func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 	if vm.Placement != nil {
-		return // a placed VM that moves leaves its disks behind or takes them along
+		return // a placed VM that moves orphans its disks or takes them along
 	}
 	for _, d := range vm.Disks {
 		mayReturn := (d.Missing == "" || vm.Searching) && s.isAboutToGetLease(s.Node(d.NodeId))
@@ -144,7 +144,7 @@ func (tx *tx) bindDisks(vm *logv1.VM) {
 }
 
 // leaveDisks gives vm new disks for its next host, after it was ordered to leave node. The host has
-// moved the old disks to its left-behind files.
+// moved the old disks to its orphaned files.
 func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return // released by a fence
@@ -166,7 +166,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 		return next
 	})
 	if len(left) > 0 {
-		tx.addEvent("DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))
+		tx.addEvent("DisksOrphaned", vm.Name, node.Name, text.DisksOrphaned.With(node.Name, strings.Join(left, ", ")))
 	}
 }
 

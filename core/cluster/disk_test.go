@@ -100,7 +100,7 @@ func TestMissingDiskPreventsStart(t *testing.T) {
 	}
 	r := d.requestStart("web")
 	wantRefused(t, r, "can't start without its disk data")
-	for _, advice := range []string{"blixard disk list --left", "blixard vm start web --new-disks data"} {
+	for _, advice := range []string{"blixard disk list --orphaned", "blixard vm start web --new-disks data"} {
 		if !strings.Contains(r.Error.Advice, advice) {
 			t.Errorf("the advice %q lacks %q", r.Error.Advice, advice)
 		}
@@ -308,7 +308,7 @@ func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
 	}
 	list := d.Disposals(first.NodeId, []*logv1.FoundVM{old})
 	if len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
-		t.Errorf("the host is told %v, and should leave the old disk behind", list)
+		t.Errorf("the host is told %v, and should orphan the old disk", list)
 	}
 }
 
@@ -336,7 +336,7 @@ func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
 
 	loseAndReturn(s)
 	if list := s.Disposals(s.id("ant"), []*logv1.FoundVM{old}); len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
-		t.Errorf("the host is told %v, and should leave the old disks behind", list)
+		t.Errorf("the host is told %v, and should orphan the old disks", list)
 	}
 }
 
@@ -595,14 +595,14 @@ func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
 	wantFields(t, s.assigned("ant", "web"), fields{"Continues": nil})
 }
 
-func TestLeavingVMLeavesWrittenDisksBehind(t *testing.T) {
+func TestLeavingVMOrphansWrittenDisks(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	vm := s.addVM("web", withDisks(replace, "data", "logs"))
 	s.observe("web", fields{"Disks": diskUIDs(vm)[:1]})
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
 	wantFields(t, s.assigned("ant", "web"), fields{"UnlessRun": false, "Disposal": &logv1.Disposal{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation}})
 	s.observe("web", asRemoved)
-	s.wantEvent("DisksLeft", "web", "ant", text.DisksLeft.With("ant", "data"))
+	s.wantEvent("DisksOrphaned", "web", "ant", text.DisksOrphaned.With("ant", "data"))
 	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee"), "Disks.1": s.freshDisk(vm.Disks[1].Name, "bee")})
 }
 
@@ -800,7 +800,7 @@ func TestSourceOfMoveTakesVMOfLostTarget(t *testing.T) {
 	s.advanceTo(switched)
 	s.fence("bee", epochFenced)
 	if d := s.assigned("ant", "web").Disposal; d == nil || d.All || len(d.Disks) > 0 {
-		t.Fatalf("the source must leave its disk behind, and has the order %v", d)
+		t.Fatalf("the source must orphan its disk, and has the order %v", d)
 	}
 	returned, written := s.fork(), s.VM("web").Disks[0].WrittenBy
 	returned.apply(returned.bootOf("bee", "boot-bee"))

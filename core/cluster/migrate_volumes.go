@@ -16,7 +16,7 @@ import (
 //
 //	                    source             target
 //	started             the volume         arriving copy
-//	switched            left-behind copy   the volume
+//	switched            old copy           the volume
 //	target confirmed    copy to remove     the volume
 //	or aborted          the volume         copy to remove
 //
@@ -94,13 +94,13 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 	return c.Removing && (r.Absent || r.Copy != c.Copy || c.Arriving && !r.Arriving)
 }
 
-// confirmsArrival reports whether r confirms a migrated volume on its new host, while a left-behind
+// confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isLeftBehind)
+	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isOldCopy)
 }
 
-func isLeftBehind(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
+func isOldCopy(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
 
 // arrivedAfterBackup reports whether r shows that the volume came from a migration that the restored
 // state does not contain.
@@ -109,16 +109,16 @@ func arrivedAfterBackup(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 }
 
 // recordArrival updates v if r shows a completed migration. For an unknown migration, v adopts its
-// id. Otherwise the left-behind copies are marked for removal.
+// id. Otherwise the old copies are marked for removal.
 func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 	switch {
 	case arrivedAfterBackup(v, r):
 		v.Copy, v.OrderRevision = r.Copy, tx.index
 	case confirmsArrival(v, r):
 		tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-			left := isLeftBehind(c)
-			c.Removing = c.Removing || left
-			return left
+			isOld := isOldCopy(c)
+			c.Removing = c.Removing || isOld
+			return isOld
 		})
 	}
 }
@@ -172,7 +172,7 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 			return text.HasOldCopy.With(m.Volume)
 		}
 		if slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.GetUid() }) {
-			return text.HasUnknownVolume.With(m.Volume, v.GetUid())
+			return text.HasOrphanedVolume.With(m.Volume, v.GetUid())
 		}
 	}
 	return ""
@@ -214,7 +214,7 @@ func (tx *tx) abandonVolumes(vm *logv1.VM) {
 }
 
 // switchVolumes makes the target the host of the VM's volumes, and turns the source's data into
-// left-behind copies. Both hosts keep their reservations.
+// old copies. Both hosts keep their reservations.
 func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 	tx.updateMigratingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		from := v.Node
@@ -222,7 +222,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false
 		v.OrderRevision, c.OrderRevision = tx.index, tx.index
 		v.Status.Message = text.VolumeArriving.With(from, to.Name)
-		c.Removing = mutant.On("LeftBehindEarly")
+		c.Removing = mutant.On("OldCopyRemovedEarly")
 		tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
 	})
 }

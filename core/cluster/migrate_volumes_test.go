@@ -145,7 +145,7 @@ func TestUnmovableVolumePreventsMigration(t *testing.T) {
 			d.sendInventory(id, &logv1.VolumeInventory{Revision: 1, Sequence: 9, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Name: "data", SizeMib: 100}}})
 		}
 	}
-	wantRefused(t, d.requestMigration("web", ""), "has the left-behind disk")
+	wantRefused(t, d.requestMigration("web", ""), "has the orphaned disk")
 	d, from = newClusterWithVolumes(t, "data")
 	for i, id := range d.hostsByID() {
 		if id != from.Id {
@@ -355,7 +355,7 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	wantStays(vm, "", "")
 
 	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: uid})
-	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasUnknownVolume.With("data", uid))
+	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasOrphanedVolume.With("data", uid))
 	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: "3-4", Name: "data"})
 	s.reportRunning("web")
 	s.accept(&logv1.MigrateVMOp{Name: "web"})

@@ -62,10 +62,10 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	for _, r := range op.Volumes {
 		tx.findVolume(n.Id, r)
 	}
-	for _, f := range op.LeftBehind {
+	for _, f := range op.Orphaned {
 		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && record.WaitsForHost(vm)) {
 			vm = copyVM(vm)
-			record.RecordLeftBehind(vm, f, notFound)
+			record.RecordOrphaned(vm, f, notFound)
 			tx.putRecord(vmKey(vm.Name), vm) // an old host gets all assignments with its next epoch
 		}
 	}
@@ -181,7 +181,7 @@ func mayHaveMigratedAway(vm *logv1.VM) bool {
 }
 
 // setVolumesAside marks the writable volumes of vm as lost, because they may have moved to a host that
-// never reported. Each gets a new uid, so its host lists the older copy as left behind. The caller must
+// never reported. Each gets a new uid, so its host lists the older copy as orphaned. The caller must
 // store the modified vm.
 func (tx *tx) setVolumesAside(vm *logv1.VM) {
 	for _, h := range vm.Volumes {

@@ -90,7 +90,7 @@ func TestRestoreDoesNotUseVolumeThatMayHaveMovedToLostHost(t *testing.T) {
 			{Uid: old, SizeMib: 100}, {Uid: v.Uid, Absent: true, Error: "it is gone"},
 		}})
 		if len(news.Orphans) != 1 || len(news.Changed) != 0 {
-			s.t.Errorf("the older copy must be left behind, and the status must keep its reason: %v", news)
+			s.t.Errorf("the older copy must be orphaned, and the status must keep its reason: %v", news)
 		}
 	}
 	inBothOrders(t, d, handedOver, lose, check)

@@ -248,24 +248,24 @@ func TestOneReportEndsSeveralUnfinishedMoves(t *testing.T) {
 	wantEqual(t, s.NodeByName("bee").Host.Allocated.MemoryMib, 0)
 }
 
-func TestLeftBehindDiskIsNotCreatedAgain(t *testing.T) {
+func TestOrphanedDiskIsNotCreatedAgain(t *testing.T) {
 	base := webScene(t, statefulSpec())
 	base.accept(&logv1.CreateVMOp{Name: "new", Spec: statefulSpec(), Stopped: true})
 	vm := base.VM("new")
 	for uid, missing := range map[string]string{vm.Disks[0].Uid: notFound, "7-900/data": notFound, "7-1/data": ""} {
 		s := base.restored(hostsOff)
-		s.apply(&logv1.FoundOp{NodeId: s.id("ant"), LeftBehind: []*logv1.FoundVM{{Uid: "7-1"}, {Uid: vm.Uid, Disks: []string{uid}}}})
+		s.apply(&logv1.FoundOp{NodeId: s.id("ant"), Orphaned: []*logv1.FoundVM{{Uid: "7-1"}, {Uid: vm.Uid, Disks: []string{uid}}}})
 		s.reportFound("bee")
 		s.wantVM("new", fields{"Searching": false, "Disks.0.Missing": missing, "Disks.1.Missing": ""})
 	}
 }
 
-func TestLeftBehindDiskCountsAfterAnEmptyDirectory(t *testing.T) {
+func TestOrphanedDiskCountsAfterAnEmptyDirectory(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.accept(&logv1.CreateVMOp{Name: "web", Spec: statefulSpec()})
 	s = s.restored()
 	s.reportFound("ant", s.filesOf("web", fields{"Disks": nil}))
-	s.apply(&logv1.FoundOp{NodeId: s.id("bee"), LeftBehind: []*logv1.FoundVM{s.filesOf("web")}})
+	s.apply(&logv1.FoundOp{NodeId: s.id("bee"), Orphaned: []*logv1.FoundVM{s.filesOf("web")}})
 	s.wantVM("web", fields{"Disks.0.Made": true, "Disks.0.Missing": notFound})
 }
 

@@ -76,13 +76,13 @@ func (tx *tx) rebindVolume(v *logv1.ClusterVolume, node uint64) {
 	tx.putRecord(nodeKey(to.Id), to)
 }
 
-// findReplacedDisk marks a disk as missing if an unknown volume has its newer data, because the VM got copies after
+// findReplacedDisk marks a disk as missing if an orphaned volume has its newer data, because the VM got copies after
 // the backup. The new uid makes hosts set older files aside.
 func (tx *tx) findReplacedDisk(r *logv1.VolumeReport) {
 	vm := tx.VMByUID(record.VolumeOwner(r))
 	old := record.DiskReplacedBy(vm, r)
 	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies ||
-		record.IsNewer(record.DiskOrigin(old.Uid), record.DiskOrigin(r.Uid)) { // an earlier restore has left the volume behind
+		record.IsNewer(record.DiskOrigin(old.Uid), record.DiskOrigin(r.Uid)) { // an earlier restore has orphaned the volume
 		return
 	}
 	vm, d := copyVM(vm), tx.newDisk(vm, old.Name)

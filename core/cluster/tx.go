@@ -25,8 +25,8 @@ type tx struct {
 	holdersChanged bool
 	// The names of the records that repairCopies must look at.
 	touchedVolumes, touchedVMs []string
-	// leftVolumes has the names for leaveVolumesBehind.
-	leftVolumes []string
+	// volumesToOrphan has the names for orphanVolumes.
+	volumesToOrphan []string
 }
 
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }

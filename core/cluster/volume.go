@@ -419,7 +419,7 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 		return true
 	})
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		if !isLeftBehind(c) { // a copy left behind needs no order until it is removed
+		if !isOldCopy(c) { // the old copy of a migration needs no order until it is removed
 			list = append(list, s.copyOrder(v, c))
 		}
 		return true
@@ -462,7 +462,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		v := s.VolumeByUID(r.Uid)
 		_, isRepeated := seen[r.Uid]
 		isRecordable := !r.Absent && (v != nil && !isRepeated || len(news.Orphans) < s.retention.Orphans) // decisions depend on the files of known volumes
-		// After a restore, a host may have another copy than the one that it is to delete. The file is left behind.
+		// After a restore, a host may have another copy than the one that it is to delete. The file is orphaned.
 		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
 		if c := copies.On(v, node); c != nil && v.Replication != nil && copies.IsOtherFile(c, r) && isRecordable {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
@@ -674,7 +674,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 			continue
 		}
 		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {
-			tx.leftVolumes = append(tx.leftVolumes, v.Name)
+			tx.volumesToOrphan = append(tx.volumesToOrphan, v.Name)
 		} else if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.otherUser(v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}

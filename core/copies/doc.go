@@ -11,7 +11,7 @@
 //     it also drops those whose hosts don't respond.
 //   - Each in-sync copy has had Replication.confirmed, so a copy with an earlier checkpoint has gone back in time.
 //   - Only an in-sync copy becomes the writer, and only while no instance can use the volume.
-//   - A copy that may have newer data than the writer loses its record. The host then keeps the file as a left-behind disk.
+//   - A copy that may have newer data than the writer loses its record. The host then keeps the file as an orphaned disk.
 //   - A snapshot replaces the writer's file only after all mirrors are out of sync.
 //   - A copy is removed only when it is out of sync, and enough others are in sync. The disks of a VM give up a host together.
 //   - A copy that differs from the writer is never removed, and is repaired only at a user's request.

@@ -415,7 +415,7 @@ func (s Site) isRetired(m *logv1.Mirror) bool {
 	return m.Retiring && !m.InSync && (m.Verification == nil || s.isAbsentTooLong(m))
 }
 
-// giveUpMirror deletes a mirror that is not needed, or leaves its file behind if that may have the only good version of a region.
+// giveUpMirror deletes a mirror that is not needed, or orphans its file if that may have the only good version of a region.
 func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	switch {

@@ -33,8 +33,8 @@ func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 	}
 }
 
-// Seed 1122073: the host of the first volume has a left-behind file of the second, which therefore never got a mirror.
-func TestGroupAvoidsHostWithLeftBehindFile(t *testing.T) {
+// Seed 1122073: the host of the first volume has an orphaned file of the second, which therefore never got a mirror.
+func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 	s := Site{Generation: 1, Index: 100, Labels: func(*logv1.Node) map[string]string { return nil }, Node: func(id uint64) *logv1.Node {
 		h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}}
 		if id == 1 {
@@ -208,9 +208,9 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 		host   *logv1.HostState
 		mirror *logv1.Mirror
 	}{
-		"no space":         {host: &logv1.HostState{Allocated: &logv1.Resources{DiskMib: 10}}},
-		"left-behind file": {host: &logv1.HostState{OrphanVolumes: []*logv1.VolumeReport{{Uid: "v"}}}},
-		"failing mirror":   {host: &logv1.HostState{}, mirror: &logv1.Mirror{Made: true, Error: "I/O error", AbsentSince: 1}},
+		"no space":       {host: &logv1.HostState{Allocated: &logv1.Resources{DiskMib: 10}}},
+		"orphaned file":  {host: &logv1.HostState{OrphanVolumes: []*logv1.VolumeReport{{Uid: "v"}}}},
+		"failing mirror": {host: &logv1.HostState{}, mirror: &logv1.Mirror{Made: true, Error: "I/O error", AbsentSince: 1}},
 	} {
 		s := Site{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
 			h := cmp.Or(map[uint64]*logv1.HostState{1: c.host}[id], &logv1.HostState{})

@@ -190,7 +190,7 @@ func TestNewerMirror(t *testing.T) {
 			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
 			s.want("in sync", s.mirror(bee).InSync, false)
 		},
-		"out of sync, it is left behind": func(s *scene) {
+		"out of sync, it is orphaned": func(s *scene) {
 			s.mirror(bee).InSync = false
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("record", On(s.volume, bee), nil)

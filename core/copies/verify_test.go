@@ -159,7 +159,7 @@ func TestDifferencesAreKept(t *testing.T) {
 			s.wantDifferences(cat, block(1), block(5))
 			s.want("verified at", s.mirror(ant).VerifiedAt, 7)
 		},
-		"in a left-behind disk, when their mirror is retired": func(s *scene) {
+		"in an orphaned disk, when their mirror is retired": func(s *scene) {
 			s.enter(func(e *Edit) { e.SetWanted(2) })
 			s.finishVerification(cat, block(1))
 			s.propose(s.proposal(proposesDrop, cat))

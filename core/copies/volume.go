@@ -116,7 +116,7 @@ func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 	return c.SizeMib
 }
 
-// GiveUp turns a lost volume into a new one with a uid, and without a host. The old files become left-behind disks.
+// GiveUp turns a lost volume into a new one with a uid, and without a host. The old files become orphaned disks.
 func (e *Edit) GiveUp(uid string) {
 	v := e.Volume
 	v.Uid, v.NodeId, v.Node, v.Copy, v.Copies, v.Replication = uid, 0, "", 0, nil, &logv1.Replication{}
@@ -173,7 +173,7 @@ func (e *Edit) remove(c *logv1.VolumeCopy) {
 	e.Reorder()
 }
 
-// forget deletes the record of a copy. The file becomes a left-behind disk.
+// forget deletes the record of a copy. The file becomes an orphaned disk.
 func (e *Edit) forget(node uint64) {
 	e.Volume.Copies = slices.DeleteFunc(e.Volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == node })
 	e.Reorder()

@@ -173,9 +173,9 @@ func DisposalOf(vm *logv1.VM, node uint64) *logv1.Disposal {
 		d.All = !vm.KeepDisks
 	case !IsStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
 		d.All = true
-	case !IsStandbyOn(vm, node) && mutant.On("LeftDisksAreDeleted"):
+	case !IsStandbyOn(vm, node) && mutant.On("OrphanedDisksAreDeleted"):
 		d.All = true
-	case !IsStandbyOn(vm, node): // the VM leaves, and its disks stay behind
+	case !IsStandbyOn(vm, node): // the VM leaves, and its disks are orphaned
 	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:
 		for _, disk := range vm.Disks {
 			switch {

@@ -43,9 +43,9 @@ func DiskOrigin(uid string) *logv1.Incarnation {
 	return at
 }
 
-// RecordLeftBehind marks the disks that a host has as left behind, and that the backup shows as not created. Such a disk
+// RecordOrphaned marks the disks that a host lists as orphaned, and that the backup shows as not created. Such a disk
 // has existed, so no empty one may replace it.
-func RecordLeftBehind(vm *logv1.VM, f *logv1.FoundVM, missing string) {
+func RecordOrphaned(vm *logv1.VM, f *logv1.FoundVM, missing string) {
 	ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if !d.Made && ReportedDiskUID(d, f) != "" {
 			d.Made, d.Missing = true, missing

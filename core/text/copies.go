@@ -33,12 +33,12 @@ var (
 	CopiesToDelete = define("CopiesToDelete",
 		"a copy is still to be deleted on %[1]s; if that machine is permanently lost, run 'blixard cluster remove --lost %[1]s'", "")
 	NodeHasReplica = define("NodeHasReplica", "%[1]s has a copy of the volume %[2]s",
-		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, clear 'disk list --left', or lower --copies")
+		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, clear 'disk list --orphaned', or lower --copies")
 	CopyAdded    = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
 	CopyDropped  = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
 	CopyFailed   = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
 	CopyFound    = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
-	CopyInTheWay = define("CopyInTheWay", "%[2]s gets no copy of %[1]s, because it has another file of that volume: 'blixard disk list --left'", "")
+	CopyInTheWay = define("CopyInTheWay", "%[2]s gets no copy of %[1]s, because it has another file of that volume: 'blixard disk list --orphaned'", "")
 	CopyLost     = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
 	CopyPlanned  = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")
 	CopyPromoted = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
@@ -59,7 +59,7 @@ var (
 	CopyBack          = define("CopyBack",
 		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
 	CopyBackBlocked = define("CopyBackBlocked",
-		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --left'", "")
+		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --orphaned'", "")
 	CopyBackLacksSpace = define("CopyBackLacksSpace",
 		"the VM stays on %[2]s, and %[1]s is copied back there when you have freed %[3]s MiB of disk", "")
 	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
@@ -85,13 +85,13 @@ var (
 	RecoveryCancelled  = define("RecoveryCancelled", "%[1]s is not recovered from %[2]s, because its copies have changed", "")
 	RecoveryOrdered    = define("RecoveryOrdered", "%[1]s is recovered from %[2]s as soon as no instance can use it", "")
 	TakeOverWithCopies = define("TakeOverWithCopies", "a VM can't have copies while it takes over a directory", "add the copies afterwards")
-	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become left-behind disks", "")
+	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become orphaned disks", "")
 )
 
 // The sentences about copies that are damaged or make no progress.
 var (
 	CopyHasLostWrites = define("CopyHasLostWrites",
-		"the copy of %[1]s on %[2]s has writes that the writer has lost, and becomes a left-behind disk: 'blixard disk list --left'", "")
+		"the copy of %[1]s on %[2]s has writes that the writer has lost, and becomes an orphaned disk: 'blixard disk list --orphaned'", "")
 	CopyHealed = define("CopyHealed",
 		"%[2]s could not read blocks of %[1]s, which were replaced from another copy; check the disk of that host", "")
 	CopyIsQueued    = define("CopyIsQueued", "the copy of %[1]s on %[2]s catches up when that host has finished other copies", "")
@@ -120,11 +120,11 @@ var (
 		"the copy of %[1]s on %[2]s differs from the writer on %[3]s within %[4]s KiB; "+
 			"'blixard volume repair %[1]s --from HOST' keeps the version of one host", "")
 	CopyFilled         = define("CopyFilled", "the blocks of %[1]s that %[2]s could not read have the version of %[3]s now", "")
-	CopyKept           = define("CopyKept", "the copy of %[1]s on %[2]s differs, so it becomes a left-behind disk: 'blixard disk list --left'", "")
+	CopyKept           = define("CopyKept", "the copy of %[1]s on %[2]s differs, so it becomes an orphaned disk: 'blixard disk list --orphaned'", "")
 	CopyKeptUnverified = define("CopyKeptUnverified",
-		"the copy of %[1]s on %[2]s could not be verified, so it becomes a left-behind disk: 'blixard disk list --left'", "")
+		"the copy of %[1]s on %[2]s could not be verified, so it becomes an orphaned disk: 'blixard disk list --orphaned'", "")
 	CopyRepaired = define("CopyRepaired",
-		"the copy of %[1]s on %[2]s has the version of %[3]s now; the regions that were overwritten are saved on %[2]s: 'blixard disk list --left'", "")
+		"the copy of %[1]s on %[2]s has the version of %[3]s now; the regions that were overwritten are saved on %[2]s: 'blixard disk list --orphaned'", "")
 	CopyNoLongerDiffers = define("CopyNoLongerDiffers", "the copy of %[1]s on %[2]s does not differ from the writer any more", "")
 	CopyStillDiffers    = define("CopyStillDiffers", "the copy on %[1]s still differs after it was repaired", "")
 	CopyVerified        = define("CopyVerified", "the copy of %[1]s on %[2]s is equal to the writer", "")

@@ -9,8 +9,8 @@ var (
 	DiskFound       = define("DiskFound", "the disk %[1]s was found again", "")
 	DiskMissing     = define("DiskMissing", "the disk %[1]s is missing, and the VM does not start without it: %[2]s", "")
 	DisksGivenUp    = define("DisksGivenUp", "a user has given up %[1]s: the VM gets new, empty disks", "")
-	DisksLeft       = define("DisksLeft",
-		"the VM starts elsewhere with new disks; %[1]s keeps the old ones (%[2]s) until they are deleted: 'blixard disk list --left'", "")
+	DisksOrphaned   = define("DisksOrphaned",
+		"the VM starts elsewhere with new disks; %[1]s keeps the old ones (%[2]s) until they are deleted: 'blixard disk list --orphaned'", "")
 	DisksLostWithHost = define("DisksLostWithHost", "the host %[1]s was permanently lost with the VM's disks; %[2]s", "")
 	DisksReplaced     = define("DisksReplaced", "the VM starts with new, empty disks (%[1]s), because its host was lost and on_host_loss is replace", "")
 	FromSnapshot      = define("FromSnapshot", "from the snapshot %[1]s", "")

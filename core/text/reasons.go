@@ -39,7 +39,7 @@ var (
 	DidNotStartBefore = define("DidNotStartBefore", "the VM did not start on %[1]s before (%[2]s)", "")
 	DidNotStartOn     = define("DidNotStartOn", "the VM did not start on %[1]s, so another host tries: %[2]s", "")
 	DiskChoices       = define("DiskChoices",
-		"'blixard disk list --left' shows whether a host has kept it; "+
+		"'blixard disk list --orphaned' shows whether a host has kept it; "+
 			"'blixard vm start %[1]s --new-disks %[2]s' gives it up and starts the VM with an empty disk", "")
 	DiskMissingWhy   = define("DiskMissingWhy", "the disk %[1]s is missing: %[2]s; %[3]s", "")
 	DiskNamed        = define("DiskNamed", "disk %[1]s", "")
@@ -65,7 +65,7 @@ var (
 	HasNoHostNow        = define("HasNoHostNow", "has no host", "")
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
 	HasOtherGeneration  = define("HasOtherGeneration", "has spec generation %[1]s now, and the change refers to %[2]s", "")
-	HasUnknownVolume    = define("HasUnknownVolume", "has the left-behind disk %[2]s of %[1]s, which must be attached or deleted first", "")
+	HasOrphanedVolume   = define("HasOrphanedVolume", "has the orphaned disk %[2]s of %[1]s, which must be attached or deleted first", "")
 	HeldByDrain         = define("HeldByDrain",
 		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node restore %[1]s' starts it again", "")
 	HeldUntilSettled      = define("HeldUntilSettled", "the cluster was restored from a backup, and its VMs may have moved since; %[1]s", "")
@@ -157,9 +157,9 @@ var (
 	LostAfterLiveMove  = define("LostAfterLiveMove",
 		"the disk was handed over for a move, and no host of the restored cluster has the result; the previous host's copy may be older", "")
 	CopiesAfterBackup = define("CopiesAfterBackup",
-		"the disk got copies after the backup; 'blixard disk list --left' shows them, and 'blixard disk attach' makes one a volume", "")
+		"the disk got copies after the backup; 'blixard disk list --orphaned' shows them, and 'blixard disk attach' makes one a volume", "")
 	LostAfterRestore = define("LostAfterRestore",
-		"the disk may have moved after the backup to a host that is not a member; 'blixard disk list --left' shows the remaining copy, which may be older", "")
+		"the disk may have moved after the backup to a host that is not a member; 'blixard disk list --orphaned' shows the remaining copy, which may be older", "")
 	LostWithHost       = define("LostWithHost", "was lost with its host", "")
 	MayRunLongLease    = define("MayRunLongLease", "%[1]s; the VM may still run there until the long lease has expired%[2]s", "")
 	MayRunSinceRestore = define("MayRunSinceRestore",
@@ -190,7 +190,7 @@ var (
 	NodeCordonedUntil   = define("NodeCordonedUntil", "the node is cordoned until 'blixard node uncordon %[1]s'", "")
 	NodeShutDown        = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard shutdown --cancel' on its machine", "")
 	NodeDiskNearlyFull  = define("NodeDiskNearlyFull",
-		"the disk of the node is nearly full; new VMs are placed here when %[1]s MiB are free; 'blixard disk list --left' shows what can be deleted", "")
+		"the disk of the node is nearly full; new VMs are placed here when %[1]s MiB are free; 'blixard disk list --orphaned' shows what can be deleted", "")
 	NodeDrainedUntil = define("NodeDrainedUntil", "the node is drained until 'blixard node restore %[1]s'", "")
 	NodeLostMayRun   = define("NodeLostMayRun",
 		"the node was removed as lost, and its VMs may still run on the machine; if the machine is off, run 'blixard node confirm-off %[1]s'", "")

@@ -183,7 +183,7 @@ var (
 	RejoinUnknown = define("RejoinUnknown",
 		"the restored cluster has no node %[1]s of generation %[2]s",
 		"the node is not a host, joined after the backup, or was removed. Run 'blixard node invite' on a server, "+
-			"and the line that it prints on the node. The disks of its VMs stay, and 'blixard disk list --left' shows them")
+			"and the line that it prints on the node. The disks of its VMs stay, and 'blixard disk list --orphaned' shows them")
 	RequestIDExpired = define("RequestIDExpired",
 		"the request id is older than the answers that the cluster remembers: the request may have been executed",
 		"check whether the change was made; if not, repeat it without --request-id")

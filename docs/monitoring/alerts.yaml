@@ -108,13 +108,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} renews its lease late"
           description: "If a renewal is too late, the VMs of this host end and start elsewhere. Check the network, the load of the host and of the leader, and the disks of the servers."
-      - alert: BlixardLeftDisks
-        expr: blixard_host_left_disk_bytes > 0
+      - alert: BlixardOrphanedDisks
+        expr: blixard_host_orphaned_disk_bytes > 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps disks that no VM uses"
-          description: "'blixard disk list --left' lists them. 'blixard disk attach' turns one into a volume, and 'blixard disk delete' deletes it."
+          description: "'blixard disk list --orphaned' lists them. 'blixard disk attach' turns one into a volume, and 'blixard disk delete' deletes it."
       - alert: BlixardCopiesMissing
         expr: max by (volume) (blixard_volume_missing_copies) > 0
         for: 30m # a copy is replaced after 10 minutes of absence

@@ -70,8 +70,8 @@ func TestAlertsFire(t *testing.T) {
 			w.setSeries(`blixard_host_lease_late_renewals_total{job="blixard",instance="n2"}`, "0+1x120")
 		}, []string{"BlixardLeaseLate n2"}},
 		{"a host keeps disks that no VM uses", func(w scraped) {
-			w.setSeries(`blixard_host_left_disk_bytes{job="blixard",instance="n2"}`, "1048576x120")
-		}, []string{"BlixardLeftDisks n2"}},
+			w.setSeries(`blixard_host_orphaned_disk_bytes{job="blixard",instance="n2"}`, "1048576x120")
+		}, []string{"BlixardOrphanedDisks n2"}},
 		{"one of three copies is missing", func(w scraped) { w.setOnAllNodes(`blixard_volume_missing_copies{volume="data"}`, "1x120") }, []string{"BlixardCopiesMissing"}},
 		{"a copy was lost ten minutes ago", func(w scraped) {
 			w.setOnAllNodes(`blixard_volume_missing_copies{volume="data"}`, "0x100 1x19")
@@ -92,7 +92,7 @@ func TestAlertsFire(t *testing.T) {
 		w := scraped{}
 		for series, values := range map[string]string{
 			"up": "1x120", "blixard_cluster_member": "1x120", "blixard_raft_quorum": "1x120", "blixard_host_lease_granted": "1x120",
-			"blixard_raft_applied_index": "50000+10x120", "blixard_host_lease_late_renewals_total": "0x120", "blixard_host_left_disk_bytes": "0x120",
+			"blixard_raft_applied_index": "50000+10x120", "blixard_host_lease_late_renewals_total": "0x120", "blixard_host_orphaned_disk_bytes": "0x120",
 			`blixard_volume_copies{state="failed"}`: "0x120", `blixard_volume_copies{state="ready"}`: "4x120",
 			`blixard_nodes{state="lost"}`: "0x120", `blixard_nodes{state="ready"}`: "3x120",
 			`blixard_vms{phase="unreachable"}`: "0x120", `blixard_vms_waiting{reason="NoHostFits"}`: "0x120",

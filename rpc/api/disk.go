@@ -249,31 +249,31 @@ func (s diskService) awaitCreated(ctx context.Context, v *logv1.ClusterVolume) (
 	}
 }
 
-func (s diskService) ListLeftDisks(ctx context.Context, _ *blixardv1.ListLeftDisksRequest) (*blixardv1.ListLeftDisksResponse, error) {
+func (s diskService) ListOrphanedDisks(ctx context.Context, _ *blixardv1.ListOrphanedDisksRequest) (*blixardv1.ListOrphanedDisksResponse, error) {
 	view, err := s.store.State(ctx, true)
 	if err != nil {
 		return nil, err
 	}
-	list, unreachable := s.listLeftDisks(ctx, view, view.Nodes)
-	return &blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: unreachable}, nil
+	list, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
+	return &blixardv1.ListOrphanedDisksResponse{Disks: resource.Each(list, resource.OrphanedDisk), UnreachableNodes: unreachable}, nil
 }
 
-func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLeftDiskRequest) (*blixardv1.LeftDisk, error) {
-	d, host, err := s.findLeftDisk(ctx, req.Id, req.Node)
+func (s diskService) DeleteOrphanedDisk(ctx context.Context, req *blixardv1.DeleteOrphanedDiskRequest) (*blixardv1.OrphanedDisk, error) {
+	d, host, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
 	if err == nil {
 		err = s.requireOwnerRight(ctx, d)
 	}
 	if err == nil {
-		err = s.hosts.DeleteLeftDisk(ctx, host, d.Id)
+		err = s.hosts.DeleteOrphanedDisk(ctx, host, d.Id)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return resource.LeftDisk(d), nil
+	return resource.OrphanedDisk(d), nil
 }
 
 // requireOwnerRight returns why the caller may not change the VM that has left a disk.
-func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) error {
+func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.OrphanedDisk) error {
 	view, err := s.store.State(ctx, false)
 	if err != nil || !access.IsGuarded(view, cmp.Or(view.VMByUID(d.VmUid), view.VM(d.Vm))) {
 		return err
@@ -284,8 +284,8 @@ func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) e
 // listTimeout limits the wait for hosts that don't respond.
 const listTimeout = 10 * time.Second
 
-// listLeftDisks asks the hosts among nodes for their left-behind disks, and returns the hosts that did not answer.
-func (s diskService) listLeftDisks(ctx context.Context, view *cluster.State, nodes iter.Seq[*logv1.Node]) (list []*logv1.LeftDisk, unreachable []string) {
+// listOrphanedDisks asks the hosts among nodes for their orphaned disks, and returns the hosts that did not answer.
+func (s diskService) listOrphanedDisks(ctx context.Context, view *cluster.State, nodes iter.Seq[*logv1.Node]) (list []*logv1.OrphanedDisk, unreachable []string) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -299,7 +299,7 @@ func (s diskService) listLeftDisks(ctx context.Context, view *cluster.State, nod
 			return true
 		}
 		wait.Go(func() {
-			disks, err := s.hosts.ListLeftDisks(ctx, n)
+			disks, err := s.hosts.ListOrphanedDisks(ctx, n)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -314,14 +314,14 @@ func (s diskService) listLeftDisks(ctx context.Context, view *cluster.State, nod
 		return true
 	})
 	wait.Wait()
-	slices.SortFunc(list, func(a, b *logv1.LeftDisk) int { return strings.Compare(a.Node+"\x00"+a.Id, b.Node+"\x00"+b.Id) })
+	slices.SortFunc(list, func(a, b *logv1.OrphanedDisk) int { return strings.Compare(a.Node+"\x00"+a.Id, b.Node+"\x00"+b.Id) })
 	slices.Sort(unreachable)
 	return list, unreachable
 }
 
-// findLeftDisk returns a left-behind disk and its host. The copies of one volume have the same id, so the host is required.
-func (s diskService) findLeftDisk(ctx context.Context, id, node string) (*logv1.LeftDisk, *logv1.Node, error) {
-	const next = "'blixard disk list --left' shows each disk as HOST/ID"
+// findOrphanedDisk returns an orphaned disk and its host. The copies of one volume have the same id, so the host is required.
+func (s diskService) findOrphanedDisk(ctx context.Context, id, node string) (*logv1.OrphanedDisk, *logv1.Node, error) {
+	const next = "'blixard disk list --orphaned' shows each disk as HOST/ID"
 	if node == "" {
 		return nil, nil, apierr.Invalid("node", "the host of the disk is missing", next)
 	}
@@ -333,18 +333,18 @@ func (s diskService) findLeftDisk(ctx context.Context, id, node string) (*logv1.
 	if host == nil {
 		return nil, nil, backend.NotFound(text.NodeNotFound, node)
 	}
-	list, unreachable := s.listLeftDisks(ctx, view, slices.Values([]*logv1.Node{host}))
+	list, unreachable := s.listOrphanedDisks(ctx, view, slices.Values([]*logv1.Node{host}))
 	if len(unreachable) > 0 {
 		return nil, nil, apierr.FailedPrecondition(node+" did not respond", "'blixard node list' shows its state")
 	}
-	if i := slices.IndexFunc(list, func(d *logv1.LeftDisk) bool { return d.Id == id }); i >= 0 {
+	if i := slices.IndexFunc(list, func(d *logv1.OrphanedDisk) bool { return d.Id == id }); i >= 0 {
 		return list[i], host, nil
 	}
-	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", fmt.Sprintf("%s has no left-behind disk with the id %q", node, id), next)
+	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", fmt.Sprintf("%s has no orphaned disk with the id %q", node, id), next)
 }
 
-func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLeftDiskRequest) (*blixardv1.Volume, error) {
-	d, host, err := s.findLeftDisk(ctx, req.Id, req.Node)
+func (s diskService) AttachOrphanedDisk(ctx context.Context, req *blixardv1.AttachOrphanedDiskRequest) (*blixardv1.Volume, error) {
+	d, host, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
 	if err == nil {
 		err = s.requireOwnerRight(ctx, d)
 	}
@@ -365,13 +365,13 @@ func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLe
 		return nil, err
 	}
 	v := resp.GetVolume()
-	err = s.hosts.AttachLeftDisk(ctx, host, d.Id, v.Uid)
+	err = s.hosts.AttachOrphanedDisk(ctx, host, d.Id, v.Uid)
 	if err != nil && !errors.As(err, new(*apierr.Refusal)) {
 		// The host has reported a failure, so the volume is empty. Without a response, the volume is kept,
 		// because it may have the only copy.
 		s.rollBackVolume(ctx, v)
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not attached: "+err.Error(),
-			"'blixard disk list --left' shows it")
+			"'blixard disk list --orphaned' shows it")
 	}
 	if err == nil {
 		v, err = s.awaitCreated(ctx, v)

@@ -88,7 +88,7 @@ func validateVolumeName(name string) error {
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
-	var unknown []*blixardv1.UnknownVolume // for the last page
+	var unknown []*blixardv1.OrphanedVolume // for the last page
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
 		for v := range listed[*logv1.ClusterVolume](view, after, req.Labels) {
 			if !add(v.Name, resource.Volume(view, v)) {
@@ -97,14 +97,14 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 		}
 		for n := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
 			for _, v := range n.Host.OrphanVolumes {
-				unknown = append(unknown, &blixardv1.UnknownVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
+				unknown = append(unknown, &blixardv1.OrphanedVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
 			}
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.ListVolumesResponse{Volumes: p.items, UnknownVolumes: unknown, NextPageToken: p.next, Revision: p.revision}, nil
+	return &blixardv1.ListVolumesResponse{Volumes: p.items, OrphanedVolumes: unknown, NextPageToken: p.next, Revision: p.revision}, nil
 }
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {

@@ -114,7 +114,7 @@ func describeDisks(p *rollout.Plan, c *rollout.Change) string {
 	case p.Options.DeleteData:
 		return ", with its disks"
 	}
-	return "; its disks are left behind"
+	return "; its disks are orphaned"
 }
 
 func hosts(vms []*rollout.Change) string {

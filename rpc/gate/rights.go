@@ -31,7 +31,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
-		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks", "GetAddress", "ListAddresses",
+		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets",
 		"EnsureHostKey", // a new key requires more
 	},
@@ -44,7 +44,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
-		"ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
+		"ReadDisk", "CaptureDisks", "WriteVolume", "AttachOrphanedDisk", "DeleteOrphanedDisk",
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

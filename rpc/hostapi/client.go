@@ -36,7 +36,7 @@ func NewClient(store backend.Store, g *gate.Gate, tls *mtls.TLS, local Host) *Cl
 	return &Client{store: store, gate: g, tls: tls, local: local, duplex: g.Transport(client.DuplexTransport(tls))}
 }
 
-// maxResponse bounds one message of another node. The largest is a list of left-behind disks.
+// maxResponse bounds one message of another node. The largest is a list of orphaned disks.
 const maxResponse = 16 << 20
 
 func (c *Client) isSelf(n *logv1.Node) bool { return n.Id == c.store.Identity().ID }

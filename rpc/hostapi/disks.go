@@ -30,11 +30,11 @@ type Disks interface {
 	// files.
 	ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error
 	WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error)
-	// ListLeftDisks returns the disks that no VM uses and that no user has deleted.
-	ListLeftDisks() ([]*logv1.LeftDisk, error)
-	// AttachLeftDisk uses a left-behind disk as the data of a newly created volume.
-	AttachLeftDisk(ctx context.Context, id, volume string) error
-	DeleteLeftDisk(id string) error
+	// ListOrphanedDisks returns the disks that no VM uses and that no user has deleted.
+	ListOrphanedDisks() ([]*logv1.OrphanedDisk, error)
+	// AttachOrphanedDisk uses an orphaned disk as the data of a newly created volume.
+	AttachOrphanedDisk(ctx context.Context, id, volume string) error
+	DeleteOrphanedDisk(id string) error
 }
 
 // diskStalled is how long the other node may take to send or receive one part of a disk.
@@ -145,43 +145,43 @@ func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, d *hostv1.Disk
 	return resp.Image, nil
 }
 
-func (s service) ListLeftDisks(context.Context, *hostv1.ListLeftDisksRequest) (*hostv1.ListLeftDisksResponse, error) {
-	list, err := s.host.Disks.ListLeftDisks()
-	return &hostv1.ListLeftDisksResponse{Disks: list}, refusal(err)
+func (s service) ListOrphanedDisks(context.Context, *hostv1.ListOrphanedDisksRequest) (*hostv1.ListOrphanedDisksResponse, error) {
+	list, err := s.host.Disks.ListOrphanedDisks()
+	return &hostv1.ListOrphanedDisksResponse{Disks: list}, refusal(err)
 }
 
-// ListLeftDisks returns the left-behind disks of a host.
-func (c *Client) ListLeftDisks(ctx context.Context, host *logv1.Node) ([]*logv1.LeftDisk, error) {
+// ListOrphanedDisks returns the orphaned disks of a host.
+func (c *Client) ListOrphanedDisks(ctx context.Context, host *logv1.Node) ([]*logv1.OrphanedDisk, error) {
 	if c.isSelf(host) {
-		return c.local.Disks.ListLeftDisks()
+		return c.local.Disks.ListOrphanedDisks()
 	}
-	resp, err := c.service(host.Address, "").ListLeftDisks(ctx, &hostv1.ListLeftDisksRequest{})
+	resp, err := c.service(host.Address, "").ListOrphanedDisks(ctx, &hostv1.ListOrphanedDisksRequest{})
 	return resp.GetDisks(), callError(host, err)
 }
 
-func (s service) AttachLeftDisk(ctx context.Context, req *hostv1.AttachLeftDiskRequest) (*hostv1.AttachLeftDiskResponse, error) {
-	return &hostv1.AttachLeftDiskResponse{}, refusal(s.host.Disks.AttachLeftDisk(ctx, req.Id, req.VolumeUid))
+func (s service) AttachOrphanedDisk(ctx context.Context, req *hostv1.AttachOrphanedDiskRequest) (*hostv1.AttachOrphanedDiskResponse, error) {
+	return &hostv1.AttachOrphanedDiskResponse{}, refusal(s.host.Disks.AttachOrphanedDisk(ctx, req.Id, req.VolumeUid))
 }
 
-// AttachLeftDisk uses a left-behind disk of a host as the data of a new volume. After an
+// AttachOrphanedDisk uses an orphaned disk of a host as the data of a new volume. After an
 // *apierr.Refusal the result is unknown. After any other error, the disk is not attached.
-func (c *Client) AttachLeftDisk(ctx context.Context, host *logv1.Node, id, volume string) error {
+func (c *Client) AttachOrphanedDisk(ctx context.Context, host *logv1.Node, id, volume string) error {
 	if c.isSelf(host) {
-		return c.local.Disks.AttachLeftDisk(ctx, id, volume)
+		return c.local.Disks.AttachOrphanedDisk(ctx, id, volume)
 	}
-	_, err := c.service(host.Address, "").AttachLeftDisk(ctx, &hostv1.AttachLeftDiskRequest{Id: id, VolumeUid: volume})
+	_, err := c.service(host.Address, "").AttachOrphanedDisk(ctx, &hostv1.AttachOrphanedDiskRequest{Id: id, VolumeUid: volume})
 	return callError(host, err)
 }
 
-func (s service) DeleteLeftDisk(_ context.Context, req *hostv1.DeleteLeftDiskRequest) (*hostv1.DeleteLeftDiskResponse, error) {
-	return &hostv1.DeleteLeftDiskResponse{}, refusal(s.host.Disks.DeleteLeftDisk(req.Id))
+func (s service) DeleteOrphanedDisk(_ context.Context, req *hostv1.DeleteOrphanedDiskRequest) (*hostv1.DeleteOrphanedDiskResponse, error) {
+	return &hostv1.DeleteOrphanedDiskResponse{}, refusal(s.host.Disks.DeleteOrphanedDisk(req.Id))
 }
 
-// DeleteLeftDisk deletes a left-behind disk of a host.
-func (c *Client) DeleteLeftDisk(ctx context.Context, host *logv1.Node, id string) error {
+// DeleteOrphanedDisk deletes an orphaned disk of a host.
+func (c *Client) DeleteOrphanedDisk(ctx context.Context, host *logv1.Node, id string) error {
 	if c.isSelf(host) {
-		return c.local.Disks.DeleteLeftDisk(id)
+		return c.local.Disks.DeleteOrphanedDisk(id)
 	}
-	_, err := c.service(host.Address, "").DeleteLeftDisk(ctx, &hostv1.DeleteLeftDiskRequest{Id: id})
+	_, err := c.service(host.Address, "").DeleteOrphanedDisk(ctx, &hostv1.DeleteOrphanedDiskRequest{Id: id})
 	return callError(host, err)
 }

@@ -74,9 +74,11 @@ func (d fakeDisks) WriteSnapshot(ctx context.Context, uid string, next func() (*
 	return &logv1.SnapshotImage{Version: uid}, d.WriteVolume(ctx, uid, next)
 }
 
-func (fakeDisks) ListLeftDisks() ([]*logv1.LeftDisk, error)            { return []*logv1.LeftDisk{{Id: "a"}}, nil }
-func (fakeDisks) AttachLeftDisk(_ context.Context, id, _ string) error { return failBroken(id) }
-func (fakeDisks) DeleteLeftDisk(id string) error                       { return failBroken(id) }
+func (fakeDisks) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
+	return []*logv1.OrphanedDisk{{Id: "a"}}, nil
+}
+func (fakeDisks) AttachOrphanedDisk(_ context.Context, id, _ string) error { return failBroken(id) }
+func (fakeDisks) DeleteOrphanedDisk(id string) error                       { return failBroken(id) }
 
 func failBroken(name string) error {
 	if name == "broken" {
@@ -129,18 +131,18 @@ func TestWriteDiskIsAtomic(t *testing.T) {
 }
 
 // The caller deletes the new volume after a failure. Without a response, that volume may have the only copy.
-func TestAttachLeftDiskDistinguishesFailureFromNoResponse(t *testing.T) {
+func TestAttachOrphanedDiskDistinguishesFailureFromNoResponse(t *testing.T) {
 	c, host, _ := startDisks(t, 0)
 	ctx, n := t.Context(), host.State.Node(host.ID)
-	list, err := c.ListLeftDisks(ctx, n)
-	if err = errors.Join(err, c.AttachLeftDisk(ctx, n, "a", "1-1"), c.DeleteLeftDisk(ctx, n, "a")); err != nil || len(list) != 1 {
+	list, err := c.ListOrphanedDisks(ctx, n)
+	if err = errors.Join(err, c.AttachOrphanedDisk(ctx, n, "a", "1-1"), c.DeleteOrphanedDisk(ctx, n, "a")); err != nil || len(list) != 1 {
 		t.Errorf("%v, %v", list, err)
 	}
-	if err := c.AttachLeftDisk(ctx, n, "broken", "1-1"); err == nil || errors.As(err, new(*apierr.Refusal)) {
+	if err := c.AttachOrphanedDisk(ctx, n, "broken", "1-1"); err == nil || errors.As(err, new(*apierr.Refusal)) {
 		t.Errorf("a failure: %#v", err)
 	}
 	host.Server.Close()
-	if err := c.AttachLeftDisk(ctx, n, "a", "1-1"); !errors.As(err, new(*apierr.Refusal)) {
+	if err := c.AttachOrphanedDisk(ctx, n, "a", "1-1"); !errors.As(err, new(*apierr.Refusal)) {
 		t.Errorf("no response: %#v", err)
 	}
 }

@@ -113,10 +113,10 @@ func DrainMove(m *logv1.DrainMove) *blixardv1.DrainMove {
 	return &blixardv1.DrainMove{Vm: m.Vm, Step: blixardv1.DrainStep(m.Step), Node: m.From, Target: m.Node, Message: m.Message}
 }
 
-// LeftDisk converts a left-behind disk.
-func LeftDisk(d *logv1.LeftDisk) *blixardv1.LeftDisk {
-	return &blixardv1.LeftDisk{
-		Id: d.Id, Node: d.Node, Vm: d.Vm, VmUid: d.VmUid, Disk: d.Disk, Reason: d.Reason, LeaveTime: d.LeftTime,
+// OrphanedDisk converts an orphaned disk.
+func OrphanedDisk(d *logv1.OrphanedDisk) *blixardv1.OrphanedDisk {
+	return &blixardv1.OrphanedDisk{
+		Id: d.Id, Node: d.Node, Vm: d.Vm, VmUid: d.VmUid, Disk: d.Disk, Reason: d.Reason, OrphanTime: d.OrphanTime,
 		UsedBytes: d.SizeBytes, Format: blixardv1.VolumeFormat(d.Format), SizeBytes: d.SizeMib * mib, Path: d.Path,
 	}
 }

@@ -47,7 +47,7 @@ func (l *dataLosses) CheckEntry(before newest.Records, changes []cluster.Change)
 			}
 		case *logv1.VM:
 			for _, d := range is.Disks {
-				if d.Missing == "" || !slices.Contains(vmspec.OwnDisks(is.Spec), d.Name) { // a live move leaves the disks of earlier specs behind
+				if d.Missing == "" || !slices.Contains(vmspec.OwnDisks(is.Spec), d.Name) { // a live move orphans the disks of earlier specs
 					continue
 				}
 				wasThere := func(o *logv1.VMDisk) bool { return o.Uid == d.Uid && o.Missing == "" }

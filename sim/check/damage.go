@@ -144,8 +144,8 @@ func (ck *damageChecker) isDamaged(c *blocks.Copy) bool { return ck.historyOf(c)
 // hasGoneBack reports whether the label of a copy may be an earlier one.
 func (ck *damageChecker) hasGoneBack(c *blocks.Copy) bool { return ck.historyOf(c).backTo != 0 }
 
-// mayBeLeftBehind reports whether the cluster may keep a file for a user, because it is damaged or may be the newest.
-func (ck *damageChecker) mayBeLeftBehind(file *world.Volume) bool {
+// mayBeOrphaned reports whether the cluster may keep a file for a user, because it is damaged or may be the newest.
+func (ck *damageChecker) mayBeOrphaned(file *world.Volume) bool {
 	return ck.isDamaged(file.Blocks) || ck.volume(file.UID).hasLostWrites
 }
 

@@ -16,7 +16,7 @@ import (
 // disksChecker checks that a VM starts with the newest data on each disk, unless its owner gave the
 // disk up. Owners do so with on_host_loss replace, by naming the disk, or by reverting to a
 // snapshot. The newest data is deleted only with the VM, or after the loss of its host once the VM has
-// started with a new disk. Each other replaced disk must be left behind (docs/disks.md).
+// started with a new disk. Each other replaced disk must be orphaned (docs/disks.md).
 type disksChecker struct {
 	wrote     map[string]wroteDisk     // by VM's uid and disk's name
 	gaveUp    map[string]bool          // uids of disks that their owners have given up
@@ -128,7 +128,7 @@ func (ck *disksChecker) onAdoption(w *env, e mirrors.DiskAdopted) {
 }
 
 // onRestore resets the expectations for a VM to those of a restored backup. Disks that were added
-// since are left behind.
+// since are orphaned.
 func (ck *disksChecker) onRestore(vm *logv1.VM) {
 	ck.revived[vm.Uid], ck.deleted[vm.Uid] = ck.revived[vm.Uid] || ck.deleted[vm.Uid], vm.Deleting && !vm.KeepDisks
 	for _, d := range vm.Disks {
@@ -236,16 +236,16 @@ func (ck *disksChecker) onDiskRemoval(w *env, m *world.Machine, dir *world.Dir, 
 	}
 }
 
-// checkDisksDeleted checks that the host of a deleted VM has not kept its disks as left-behind files.
+// checkDisksDeleted checks that the host of a deleted VM has not kept its disks as orphaned files.
 func checkDisksDeleted(w *env, vm *logv1.VM) {
 	m := w.LiveHost(vm.Placement.GetNodeId())
 	if m == nil || vm.Placement.Leaving || w.Generation > 1 {
 		return
 	}
-	for _, left := range m.Leftovers {
-		if wrote := w.disks.wrote[vm.Uid+"/"+left.Name]; left.VM == vm.Uid && left.Data != 0 && left.Data == wrote.data &&
-			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == left.UID && d.Made && d.Missing == "" }) {
-			w.FailRun(deletesData, "%s keeps the disk %s (%s) of the deleted VM %s", m.Name, left.Name, left.UID, vm.Name)
+	for _, orphan := range m.Orphans {
+		if wrote := w.disks.wrote[vm.Uid+"/"+orphan.Name]; orphan.VM == vm.Uid && orphan.Data != 0 && orphan.Data == wrote.data &&
+			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == orphan.UID && d.Made && d.Missing == "" }) {
+			w.FailRun(deletesData, "%s keeps the disk %s (%s) of the deleted VM %s", m.Name, orphan.Name, orphan.UID, vm.Name)
 		}
 	}
 }

@@ -50,7 +50,7 @@ const everyWrite = "the running instance has every acknowledged write"
 // require.
 var MigrationProbes = []string{
 	"MigrationBegun", "MigrationSending", "MigrationHandedOver", "MigrationSwitched", "MigrationDone", "MigrationFailed",
-	"MirrorReady", "MigratedWithDisks", "NixMigrated", "VolumeMirrored", "MigratedWithVolume", "LeftoverRemoved",
+	"MirrorReady", "MigratedWithDisks", "NixMigrated", "VolumeMirrored", "MigratedWithVolume", "OldCopyRemoved",
 	"OfflineMigrationBegun", "OfflineMigrationDone", "DisksCopied", "MigrationEndedWhilePreparing",
 	"MigrationEndedWhileSending", "SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver",
 	"SourceDiedWhileSwitched", "TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",

@@ -17,7 +17,7 @@ func checkPromptEvacuation(w *world.World, s *cluster.State) {
 	n := &w.Newest
 	for _, c := range n.ChangedVMs {
 		vm := c.New
-		if !isLeftBehind(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || n.Meta.Unsettled || len(n.Waiting) > 0 ||
+		if !isStranded(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || n.Meta.Unsettled || len(n.Waiting) > 0 ||
 			slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool { return o.Placement.GetLeaving() }) { // those VMs have the first claim
 			continue
 		}
@@ -32,8 +32,8 @@ func checkPromptEvacuation(w *world.World, s *cluster.State) {
 	}
 }
 
-// isLeftBehind reports whether a shutdown has stopped a VM that any host could start. The VM may be nil.
-func isLeftBehind(n *newest.State, vm *logv1.VM) bool {
+// isStranded reports whether a shutdown has stopped a VM that any host could start. The VM may be nil.
+func isStranded(n *newest.State, vm *logv1.VM) bool {
 	if vm.GetPlacement() == nil || vm.Status.Reason != "HostShutdown" || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
 		return false
 	}

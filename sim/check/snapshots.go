@@ -13,7 +13,7 @@ import (
 //   - Memory and disks are from the same moment.
 //   - A ready snapshot is complete on its host, and one without a record has no files.
 //   - A VM resumes with exactly the snapshot's content, once per request.
-//   - A snapshot that is newer than a restored cluster backup is kept, and listed as left behind.
+//   - A snapshot that is newer than a restored cluster backup is kept, and listed as orphaned.
 type snapshotsChecker struct {
 	done     map[string]bool    // completed restores, by uid and index
 	contents map[string]content // the expected content, by uid
@@ -144,7 +144,7 @@ func (w *env) snapshotMismatches(v *cluster.State, m *world.Machine) (why []stri
 		return true
 	})
 	for _, s := range world.SortedValues(m.Snapshots) {
-		if s.Complete && w.snapshots.isAfterBackup(w, s.UID) && m.ListsLeftover(s.UID) {
+		if s.Complete && w.snapshots.isAfterBackup(w, s.UID) && m.ListsOrphan(s.UID) {
 			continue
 		}
 		if p := mine[s.UID]; !s.Complete || p.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY && m.IsMember && v.Node(m.ID) != nil {

@@ -227,7 +227,7 @@ func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, v *world.Volume) {
 	case v.Arriving: // only an incomplete copy
 	case v.Blocks != nil && !ck.deleted[v.UID] && (w.Newest.Volumes[v.Name].GetUid() == v.UID || m.Generation < w.Generation): // see replicasChecker
 	case ck.completeCopy[v.UID] > v.Copy:
-		w.CountEvent("LeftoverRemoved")
+		w.CountEvent("OldCopyRemoved")
 	case !ck.deleted[v.UID]:
 		w.FailRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.Name, v.UID)
 	}
@@ -424,9 +424,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 				continue // "A host keeps a volume that the cluster has no record of" (docs/volumes.md)
 			}
 			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
-				continue // a recovery leaves the copies behind that may be newer
+				continue // a recovery orphans the copies that may be newer
 			}
-			if is.Blocks != nil && (w.damage.mayBeLeftBehind(is) || w.scrubs.mayDiffer(is.Blocks)) {
+			if is.Blocks != nil && (w.damage.mayBeOrphaned(is) || w.scrubs.mayDiffer(is.Blocks)) {
 				continue
 			}
 			if vol := v.VolumeByUID(is.UID); vol == nil ||

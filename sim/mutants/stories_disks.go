@@ -357,8 +357,8 @@ var shortestLeases = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{
 
 var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}
 
-// A VM with on_host_loss replace moves offline, and leaves its disk behind.
-func leavesDiskBehind(s *sim.Story) {
+// A VM with on_host_loss replace moves offline, and orphans its disk.
+func orphansDisk(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", sim.ImageVM())
 	s.AwaitRunning("a")

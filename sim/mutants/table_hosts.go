@@ -288,12 +288,12 @@ var hostBugs = []Mutant{
 		Config: sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
-		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
+		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as orphaned files",
 		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
 	},
 	{
-		Name: "LeftDisksAreDeleted", What: "a host deletes the disks that a VM leaves behind in an offline move",
-		Caught: []string{keepsBytes}, Story: leavesDiskBehind,
+		Name: "OrphanedDisksAreDeleted", What: "a host deletes the disks that a VM orphans in an offline move",
+		Caught: []string{keepsBytes}, Story: orphansDisk,
 	},
 	{
 		Name: "FailedStartDeletesDisk", What: "a returning host deletes a replaced disk, although the VM has failed to start with the new one",

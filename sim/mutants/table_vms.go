@@ -51,7 +51,7 @@ var vmBugs = []Mutant{
 		Caught: []string{atRest, noVolume}, Story: volumeStays, Config: sim.Config{Patience: storyPatience},
 	},
 	{
-		Name: "LeftBehindEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
+		Name: "OldCopyRemovedEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
 		Caught: []string{byName}, Story: volumeTargetLags,
 	},
 	{

@@ -63,8 +63,8 @@ func (m *Machine) prepareDisks(dir *Dir, a *logv1.Assignment) (missing []string)
 			}
 		}
 		if disk != nil && disk.UID != o.Uid && !mutant.On("DiskOfThatName") {
-			m.Leftovers = append(m.Leftovers, LeftoverDisk{dir.UID, *disk})
-			m.w.CountEvent("LeftoverDisk")
+			m.Orphans = append(m.Orphans, OrphanedDisk{dir.UID, *disk})
+			m.w.CountEvent("OrphanedDisk")
 			delete(dir.Disks, o.Name)
 			disk = nil
 		}
@@ -80,22 +80,22 @@ func (m *Machine) prepareDisks(dir *Dir, a *logv1.Assignment) (missing []string)
 	return missing
 }
 
-// LeftoverDisk is a disk among the left-behind files of a machine.
-type LeftoverDisk struct {
+// OrphanedDisk is a disk among the orphaned files of a machine.
+type OrphanedDisk struct {
 	VM string
 	VMDisk
 }
 
 // disposeDisks deletes the disks that the order names, and keeps the directory's other disks as
-// left-behind files.
+// orphaned files.
 func (m *Machine) disposeDisks(dir *Dir, d *logv1.Disposal) {
 	for _, disk := range SortedValues(dir.Disks) {
 		if d.GetAll() || slices.Contains(d.GetDisks(), disk.UID) || mutant.On("RemoveDeletesAll") {
 			Emit(m.w, DiskDeleting{m, dir, disk})
 			continue
 		}
-		m.w.CountEvent("LeftoverDisk")
-		m.Leftovers = append(m.Leftovers, LeftoverDisk{dir.UID, *disk})
+		m.w.CountEvent("OrphanedDisk")
+		m.Orphans = append(m.Orphans, OrphanedDisk{dir.UID, *disk})
 	}
 }
 

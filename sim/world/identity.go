@@ -57,7 +57,7 @@ func (m *Machine) ForgetIdentity() {
 		v.IsOfEarlierNode = true
 	}
 
-	// As runner.Host.recordHost, which moves the snapshots to the left-behind files.
+	// As runner.Host.recordHost, which moves the snapshots to the orphaned files.
 	clear(m.Snapshots)
 	for _, name := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
 		if strings.HasPrefix(name, PrebuildPrefix) {

@@ -86,7 +86,7 @@ type vmFiles struct {
 	Nix       NixStore
 	Snapshots map[string]*Snapshot // snapshots, by uid
 	Volumes   map[string]*Volume   // by uid
-	Leftovers []LeftoverDisk       // its left-behind files
+	Orphans   []OrphanedDisk       // its orphaned files
 }
 
 func newVMFiles() vmFiles {

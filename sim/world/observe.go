@@ -67,9 +67,9 @@ func (d *Daemon) sendInventory() {
 	for _, p := range SortedValues(d.Machine.Pages) {
 		in.Pages = append(in.Pages, *p)
 	}
-	for _, left := range d.Machine.Leftovers {
-		if left.Data != 0 { // a real host deletes an empty disk
-			in.LeftBehind = append(in.LeftBehind, &logv1.FoundVM{Uid: left.VM, Disks: []string{left.UID}})
+	for _, orphan := range d.Machine.Orphans {
+		if orphan.Data != 0 { // a real host deletes an empty disk
+			in.Orphaned = append(in.Orphaned, &logv1.FoundVM{Uid: orphan.VM, Disks: []string{orphan.UID}})
 		}
 	}
 	in.Volumes = d.volumeInventory()

@@ -183,7 +183,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 	}
 	for _, s := range SortedValues(m.Snapshots) {
 		if s.Complete && a.Keep.Unknown(s.UID) {
-			w.CountEvent("LeftoverSnapshot")
+			w.CountEvent("OrphanedSnapshot")
 		}
 		switch {
 		case a.Keep.Wants(s.UID) || mutant.On("SnapshotStays"):
@@ -206,9 +206,9 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 	d.sendObservation(core.Observed{Kept: a.Keep.Revision, Missing: missing})
 }
 
-// ListsLeftover reports whether the machine's host lists a snapshot with its left-behind files. The
+// ListsOrphan reports whether the machine's host lists a snapshot with its orphaned files. The
 // snapshot stays in its place, as with a real host.
-func (m *Machine) ListsLeftover(uid string) bool {
+func (m *Machine) ListsOrphan(uid string) bool {
 	return m.Daemon != nil && m.Daemon.keepList != nil && m.Daemon.keepList.Unknown(uid)
 }
 

@@ -233,7 +233,7 @@ func (m *Machine) describeShrunk(o *logv1.VolumeOrder) *logv1.VolumeReport {
 	if lost == nil || lost.shrunkOn != m {
 		return nil
 	}
-	if o.Remove || m.Volumes[o.Uid] != nil { // the file was left behind
+	if o.Remove || m.Volumes[o.Uid] != nil { // the file was orphaned
 		return nil
 	}
 	return &logv1.VolumeReport{

@@ -116,7 +116,7 @@ func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
 	delete(v.rec.Own, directoryDisk) // a cluster that is restored to the time before must find the disks missing
 	for _, d := range b.Disks {
 		file := filepath.Join(b.Dir.WorkDir(), d.Name)
-		if err := v.moveToLeftovers(file, d.Name, v.rec.Own[d.Name].UID, "a volume with copies has this name now"); err != nil {
+		if err := v.moveToOrphans(file, d.Name, v.rec.Own[d.Name].UID, "a volume with copies has this name now"); err != nil {
 			return err
 		}
 		delete(v.rec.Own, d.Name)

@@ -100,7 +100,7 @@ func TestGrownDiskMustKeepItsNewSize(t *testing.T) {
 	b.wantStartWithoutData()
 }
 
-func TestShrunkDiskIsLeftBehindWhenItIsGivenUp(t *testing.T) {
+func TestShrunkDiskIsOrphanedWhenItIsGivenUp(t *testing.T) {
 	t.Parallel()
 	b := startWithMarkedDisk(t)
 	b.killVM()
@@ -108,9 +108,9 @@ func TestShrunkDiskIsLeftBehindWhenItIsGivenUp(t *testing.T) {
 
 	b.assignDisks("data=1-9/data")
 	b.startVM()
-	left := b.leftDisks()["data"]
+	left := b.orphanedDisks()["data"]
 	if !hasMark(t, left.GetPath()) || !strings.Contains(left.Reason, "is smaller than it was") {
-		t.Errorf("left behind: %v", left)
+		t.Errorf("orphaned: %v", left)
 	}
 }
 

@@ -28,7 +28,7 @@ import (
 //	STATE/vms/<uid>/vm/              all that a flake or a program keeps ("directory")
 //
 // A start takes only files with the uid that its assignment names. A file with another uid
-// is left behind (storage.Leftovers). A disk that was made before and is missing fails the start: an
+// is orphaned (storage.Orphans). A disk that was made before and is missing fails the start: an
 // empty disk in its place would hide the loss. So does a disk that is smaller than it was: see disk_sizes.go.
 
 // directoryDisk is the name of the disk that is the whole working directory.
@@ -96,7 +96,7 @@ func (m *missingDisks) Error() string {
 }
 
 // claimDisks checks an assignment's disks before a start, and lists them in r. A file with the same
-// name but another uid is moved to the left-behind files.
+// name but another uid is moved to the orphaned files.
 func (v *vm) claimDisks(a vmm.Action, r *record) error {
 	r.Own = map[string]ownDisk{}
 	if v.rec != nil {
@@ -128,7 +128,7 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 					return err
 				}
 			} else if !had {
-				if err := v.moveToLeftovers(file, d.Name, own.UID, "another disk of the VM has this name now"); err != nil {
+				if err := v.moveToOrphans(file, d.Name, own.UID, "another disk of the VM has this name now"); err != nil {
 					return err
 				}
 			}
@@ -208,7 +208,7 @@ func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
 }
 
 // claimCopies removes read-only disks that are not complete copies of the spec's artifacts, and records the
-// digests in r. A file that may hold user data is left behind instead.
+// digests in r. A file that may hold user data is orphaned instead.
 func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	r.Copies = map[string]string{}
 	for _, d := range spec.GetImage().GetDisks() {
@@ -227,7 +227,7 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 		case had != "":
 			err = os.Remove(file)
 		default:
-			err = v.moveToLeftovers(file, d.Name, r.Own[d.Name].UID, "a read-only disk of the VM has this name now")
+			err = v.moveToOrphans(file, d.Name, r.Own[d.Name].UID, "a read-only disk of the VM has this name now")
 			delete(r.Own, d.Name)
 		}
 		if err != nil {
@@ -281,7 +281,7 @@ func (h *Host) rescanDisks() {
 	}
 }
 
-// preserveData moves the data of a VM that is being removed to the left-behind files, except the
+// preserveData moves the data of a VM that is being removed to the orphaned files, except the
 // disks that may be deleted.
 func (v *vm) preserveData(disposal *logv1.Disposal) error {
 	if disposal.GetAll() || !hostfs.Exists(v.paths.State) {
@@ -302,7 +302,7 @@ func (v *vm) preserveData(disposal *logv1.Disposal) error {
 			}
 			continue
 		}
-		if err := v.moveToLeftovers(file, name, d.UID, why); err != nil {
+		if err := v.moveToOrphans(file, name, d.UID, why); err != nil {
 			return err
 		}
 	}
@@ -316,11 +316,11 @@ func (v *vm) preserveData(disposal *logv1.Disposal) error {
 		if known[file] || r.Copies[name] != "" {
 			continue
 		}
-		if err := v.moveToLeftovers(file, name, "", why); err != nil {
+		if err := v.moveToOrphans(file, name, "", why); err != nil {
 			return err
 		}
 	}
-	return v.moveToLeftovers(v.paths.WorkDir(), directoryDisk, "", why)
+	return v.moveToOrphans(v.paths.WorkDir(), directoryDisk, "", why)
 }
 
 // removeOwn deletes a disk inside a VM's directory. Files elsewhere belong to the user, and are
@@ -332,9 +332,9 @@ func removeOwn(state, file string) error {
 	return os.RemoveAll(file)
 }
 
-// moveToLeftovers moves a disk of the VM to the left-behind files, if it holds anything.
-func (v *vm) moveToLeftovers(file, name, uid, why string) error {
-	d := storage.Leftover{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
+// moveToOrphans moves a disk of the VM to the orphaned files, if it holds anything.
+func (v *vm) moveToOrphans(file, name, uid, why string) error {
+	d := storage.Orphan{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
 	if v.rec != nil {
 		d.VM = v.rec.Name
 		own := v.rec.Own[name]
@@ -343,7 +343,7 @@ func (v *vm) moveToLeftovers(file, name, uid, why string) error {
 	if !holdsData(file) {
 		return os.RemoveAll(file)
 	}
-	return v.h.leftovers.Add(file, d)
+	return v.h.orphans.Add(file, d)
 }
 
 // holdsData reports whether a file, or any file in a directory, has content.

@@ -93,13 +93,13 @@ func hasMark(t *testing.T, file string) bool {
 	return bytes.Contains(b, []byte(mark))
 }
 
-func (b *diskBench) leftDisks() map[string]*logv1.LeftDisk {
+func (b *diskBench) orphanedDisks() map[string]*logv1.OrphanedDisk {
 	b.t.Helper()
-	list, err := b.h.ListLeftovers()
+	list, err := b.h.ListOrphans()
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	by := map[string]*logv1.LeftDisk{}
+	by := map[string]*logv1.OrphanedDisk{}
 	for _, d := range list {
 		by[d.Disk] = d
 	}
@@ -171,7 +171,7 @@ func TestUserCanBringBackDiskThatWasSetAside(t *testing.T) {
 	if done, _ := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a}); len(done.Missing) != 1 {
 		t.Fatalf("a start with the older copy: %+v", done)
 	}
-	if err := os.Rename(b.leftDisks()["data"].GetPath(), b.diskFile("data")); err != nil {
+	if err := os.Rename(b.orphanedDisks()["data"].GetPath(), b.diskFile("data")); err != nil {
 		t.Fatal(err)
 	}
 	if r := b.startVM(); !slices.Equal(r.Disks, []string{"2-9/data"}) || !hasMark(t, b.diskFile("data")) {
@@ -202,9 +202,9 @@ func TestNewDiskHasNoOldContent(t *testing.T) {
 		}
 		b.writeMark("data")
 		b.killVM()
-		list, _ := b.h.ListLeftovers()
+		list, _ := b.h.ListOrphans()
 		if len(list) != i+1 || list[0].Vm != "vm-1-5" || list[0].SizeMib != 1 || !hasMark(t, list[i].Path) {
-			t.Errorf("left behind: %v", list)
+			t.Errorf("orphaned: %v", list)
 		}
 	}
 	// A copy of an artifact is not data.
@@ -213,8 +213,8 @@ func TestNewDiskHasNoOldContent(t *testing.T) {
 	if got, _ := os.ReadFile(b.diskFile("data")); !bytes.HasPrefix(got, []byte("another")) {
 		t.Errorf("a read-only disk with another source begins with %.20q", got)
 	}
-	if list, _ := b.h.ListLeftovers(); len(list) != 2 {
-		t.Errorf("left behind: %v", list)
+	if list, _ := b.h.ListOrphans(); len(list) != 2 {
+		t.Errorf("orphaned: %v", list)
 	}
 }
 
@@ -241,30 +241,30 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	}
 	start()
 	remove(&logv1.Disposal{All: true})
-	if left := b.leftDisks(); len(left) != 0 {
+	if left := b.orphanedDisks(); len(left) != 0 {
 		t.Errorf("of a VM that its user has deleted are left: %v", left)
 	}
 	start()
 	remove(&logv1.Disposal{Disks: []string{"1-5/copied"}})
-	left := b.leftDisks()
+	left := b.orphanedDisks()
 	if len(left) != 1 || left["only"] == nil || !hasMark(t, left["only"].Path) {
-		t.Fatalf("left behind: %v", left)
+		t.Fatalf("orphaned: %v", left)
 	}
-	if err := b.h.DeleteLeftover("../vms"); err == nil {
-		t.Error("what is not left behind was deleted")
+	if err := b.h.DeleteOrphan("../vms"); err == nil {
+		t.Error("what is not orphaned was deleted")
 	}
-	if err := b.h.DeleteLeftover(left["only"].Id); err != nil || len(b.leftDisks()) != 0 {
-		t.Error(err, b.leftDisks())
+	if err := b.h.DeleteOrphan(left["only"].Id); err != nil || len(b.orphanedDisks()) != 0 {
+		t.Error(err, b.orphanedDisks())
 	}
 	start()
 	remove(&logv1.Disposal{})
-	left = b.leftDisks()
+	left = b.orphanedDisks()
 	if len(left) != 2 {
-		t.Fatalf("left behind: %v", left)
+		t.Fatalf("orphaned: %v", left)
 	}
 	b.reopenHost()
 	b.awaitObserved("an inventory with both disks", func(o vmm.Observed) bool {
-		return len(o.LeftBehind) == 2 && o.LeftBehind[0].Uid == b.i.UID && strings.HasPrefix(o.LeftBehind[0].Disks[0], "1-5/")
+		return len(o.Orphaned) == 2 && o.Orphaned[0].Uid == b.i.UID && strings.HasPrefix(o.Orphaned[0].Disks[0], "1-5/")
 	})
 
 	// One disk becomes a volume. After a crash in between, it is neither lost nor listed twice.
@@ -272,20 +272,20 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	o := volumeOrder("2-7", only.SizeMib, only.Format)
 	o.Written = true
 	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: 5})
-	if err := b.h.AttachLeftover(t.Context(), only.Id, "2-7"); err != nil {
+	if err := b.h.AttachOrphan(t.Context(), only.Id, "2-7"); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitObserved("the volume", func(o vmm.Observed) bool {
 		return slices.ContainsFunc(o.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == "2-7" && !r.Absent && r.Error == "" })
 	})
-	if !hasMark(t, b.h.volumes.DiskPath("2-7")) || b.leftDisks()["only"] != nil {
-		t.Error("it is no volume, or still left behind")
+	if !hasMark(t, b.h.volumes.DiskPath("2-7")) || b.orphanedDisks()["only"] != nil {
+		t.Error("it is no volume, or still orphaned")
 	}
 	if err := firstError(os.Mkdir(filepath.Dir(only.Path), 0o700), os.Link(b.h.volumes.DiskPath("2-7"), only.Path)); err != nil {
 		t.Fatal(err)
 	}
-	if b.leftDisks()["only"] != nil || len(b.leftDisks()) != 1 {
-		t.Errorf("a volume is listed as left behind: %v", b.leftDisks())
+	if b.orphanedDisks()["only"] != nil || len(b.orphanedDisks()) != 1 {
+		t.Errorf("a volume is listed as orphaned: %v", b.orphanedDisks())
 	}
 	// A volume that the cluster does not know is listed with them.
 	b.sendAction(vmm.Action{Verb: vmm.Keep, Revision: 6})
@@ -315,7 +315,7 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 		t.Errorf("others may enter the program's folder: %v %v", st.Mode(), err)
 	}
 	(&diskBench{rig: rig{bench: b}, t: t}).removeKeepingData(i)
-	list, err := b.h.ListLeftovers()
+	list, err := b.h.ListOrphans()
 	if err != nil || len(list) != 1 || list[0].Format != 0 || list[0].SizeBytes == 0 {
 		t.Fatal(list, err)
 	}
@@ -326,7 +326,7 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 	if owner := st.Sys().(*syscall.Stat_t).Uid; os.Geteuid() == 0 && owner != 1234 {
 		t.Errorf("it belongs to %d now", owner)
 	}
-	if st, err := os.Stat(filepath.Join(b.cfg.StateDir, "left")); err != nil || st.Mode().Perm() != 0o700 {
+	if st, err := os.Stat(filepath.Join(b.cfg.StateDir, "orphaned")); err != nil || st.Mode().Perm() != 0o700 {
 		t.Errorf("others may enter: %v %v", st.Mode(), err)
 	}
 }
@@ -358,8 +358,8 @@ func TestRestoreKeepsDisksOfOtherSpecs(t *testing.T) {
 	}
 	b.killVM()
 	b.removeKeepingData(b.i)
-	if left := b.leftDisks(); left["added"] == nil || !hasMark(t, left["added"].Path) {
-		t.Errorf("left behind: %v", left)
+	if left := b.orphanedDisks(); left["added"] == nil || !hasMark(t, left["added"].Path) {
+		t.Errorf("orphaned: %v", left)
 	}
 }
 
@@ -383,7 +383,7 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	b.writeMark("data")
 	b.killVM()
 	b.removeKeepingData(b.i)
-	for _, file := range []string{b.h.volumes.DiskPath("1-1"), b.leftDisks()["data"].Path} {
+	for _, file := range []string{b.h.volumes.DiskPath("1-1"), b.orphanedDisks()["data"].Path} {
 		if b.ownerOf(file) != 0 || accessAs(int(uid), testGroup, file, unix.R_OK) == nil {
 			t.Errorf("%s belongs to %d, and the next VM may read it", file, b.ownerOf(file))
 		}
@@ -432,7 +432,7 @@ func TestContinuedPlacementReusesDisks(t *testing.T) {
 
 // A host keeps and lists the snapshots that a restored cluster does not know, until a user
 // deletes them. The host deletes the snapshots that the cluster knew and does not name.
-func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
+func TestUnknownSnapshotsAreOrphaned(t *testing.T) {
 	b := newDiskBench(t)
 	for _, uid := range []string{"1-40", "1-60"} {
 		dir := b.h.snapshots.Dir(uid)
@@ -450,14 +450,14 @@ func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
 	if hostfs.Exists(b.h.snapshots.Dir("1-40")) {
 		t.Error("a deleted snapshot is still there")
 	}
-	list, err := b.h.ListLeftovers()
+	list, err := b.h.ListOrphans()
 	if err != nil || len(list) != 1 || list[0].Id != "1-60" || list[0].VmUid != b.i.UID || list[0].SizeBytes == 0 {
 		t.Fatal(list, err)
 	}
-	if err := b.h.DeleteLeftover("1-60"); err != nil {
+	if err := b.h.DeleteOrphan("1-60"); err != nil {
 		t.Fatal(err)
 	}
-	if list, err := b.h.ListLeftovers(); err != nil || len(list) != 0 || hostfs.Exists(b.h.snapshots.Dir("1-60")) {
+	if list, err := b.h.ListOrphans(); err != nil || len(list) != 0 || hostfs.Exists(b.h.snapshots.Dir("1-60")) {
 		t.Error(list, err)
 	}
 }

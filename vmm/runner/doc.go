@@ -38,7 +38,7 @@
 //	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/trash/                    removed files that are not deleted yet
-//	STATE/...                       volumes, snapshots and left-behind disks: see package storage
+//	STATE/...                       volumes, snapshots and orphaned disks: see package storage
 //
 // Resource limits are stored in cgroups: see package cgroup.
 //

@@ -74,7 +74,7 @@ func (h *Host) recordHost() error {
 	// The first list of snapshots for this host would delete those of the earlier one. The record must then be written,
 	// or the next daemon would do the same with the snapshots of this host.
 	if isNewHost && stored.HostID != "" {
-		if err := h.leftovers.AddAllSnapshots("the snapshot was taken under an earlier identity of this node"); err != nil {
+		if err := h.orphans.AddAllSnapshots("the snapshot was taken under an earlier identity of this node"); err != nil {
 			return err
 		}
 		return vmdir.WriteJSON(h.paths.state, hostFile, r)
@@ -117,14 +117,14 @@ func (r hostRecord) hasUsed(state shim.File) bool {
 	return r.State.Path == state.Path || isMoved
 }
 
-// ClusterOfDisks returns the id of the cluster whose VMs, volumes, snapshots or left-behind disks are in a STATE, or
+// ClusterOfDisks returns the id of the cluster whose VMs, volumes, snapshots or orphaned disks are in a STATE, or
 // "" if the directory has none.
 func ClusterOfDisks(state string) string {
 	hasEntries := func(name string) bool {
 		entries, _ := os.ReadDir(filepath.Join(state, name)) // New reports a directory that can't be read
 		return len(entries) > 0
 	}
-	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "left", "saved"}, hasEntries) {
+	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "orphaned", "saved"}, hasEntries) {
 		return ""
 	}
 

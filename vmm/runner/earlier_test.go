@@ -39,20 +39,20 @@ func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
 	}
 }
 
-func TestSnapshotsOfAnEarlierHostAreLeftBehind(t *testing.T) {
+func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t)
 	b.writeFakeSnapshot(t, "1-7", func(*storage.Manifest) {})
 
 	b.reopenHost()
-	if left := b.leftDisks(); len(left) > 0 {
-		t.Errorf("the same host has left %v behind", left)
+	if left := b.orphanedDisks(); len(left) > 0 {
+		t.Errorf("the same host has orphaned %v", left)
 	}
 
 	b.cfg.HostID = "2"
 	b.reopenHost()
-	left := b.leftDisks()["snapshot 1-7"]
+	left := b.orphanedDisks()["snapshot 1-7"]
 	if _, _, err := storage.ReadManifest(left.GetPath()); err != nil {
-		t.Errorf("the snapshot is not left behind: %v", err)
+		t.Errorf("the snapshot is not orphaned: %v", err)
 	}
 }

@@ -38,7 +38,7 @@ type guestServer struct {
 }
 
 // errOtherCopy means that the directory of a volume has another copy than the order names.
-var errOtherCopy = errors.New("this host has another copy of the volume, which 'blixard disk list --left' shows")
+var errOtherCopy = errors.New("this host has another copy of the volume, which 'blixard disk list --orphaned' shows")
 
 // UseServers sets the supervisor that replicated volumes need. The call must precede all orders and starts.
 func (v *Volumes) UseServers(s *blockserver.Supervisor) { v.servers = s }

@@ -97,7 +97,7 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	}
 	plain.Uid, plain.Written = "2-2", true
 	h.keep(other, plain)
-	left := NewLeftovers(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
+	left := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
 	h.check(left.Recover())
 	h.check(left.Attach(t.Context(), "1-1", "2-2"))
 	if r := h.keep(plain); r.Uid != "2-2" || r.Replication != nil {

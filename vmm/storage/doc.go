@@ -3,8 +3,8 @@
 //	STATE/vms/<uid>/disks/*.raw   a VM's own disks          [CreateDisk]
 //	STATE/volumes/<uid>/          volumes of the cluster    [Volumes]
 //	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
-//	STATE/left/<id>/              data that no VM uses      [Leftovers]
-//	STATE/saved/<uid>.tar         regions that a copy lost  [Leftovers]
+//	STATE/orphaned/<id>/          data that no VM uses      [Orphans]
+//	STATE/saved/<uid>.tar         regions that a copy lost  [Orphans]
 //
 // Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a
 // snapshot is complete or absent, and the Recover methods remove the temporary files.

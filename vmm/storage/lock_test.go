@@ -47,15 +47,15 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		s.SetOrders(orderList(o), 2)
 		return errors.New(s.reportOf(uid).GetError())
 	}
-	// leaveBehind makes the volume one that the cluster does not know, and orders an upload of the volume 2-1.
-	leaveBehind := func(s *volumeFixture) *Leftovers {
+	// makeOrphan makes the volume one that the cluster does not know, and orders an upload of the volume 2-1.
+	makeOrphan := func(s *volumeFixture) *Orphans {
 		upload := volumeOrder("2-1", 8, rawFormat)
 		upload.Written = true
 		s.SetOrders(orderList(upload), 2)
 
 		state, log := filepath.Dir(s.Dir()), slog.New(slog.DiscardHandler)
 		snapshots := NewSnapshots(state, s.trash, log, nil)
-		left := NewLeftovers(state, s.trash, log, s.Volumes, snapshots)
+		left := NewOrphans(state, s.trash, log, s.Volumes, snapshots)
 		if err := errors.Join(snapshots.Recover(), left.Recover()); err != nil {
 			s.t.Fatal(err)
 		}
@@ -70,8 +70,8 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 			_, err := s.Acquire("other", volumeMount(volumeOrder(uid, 8, rawFormat), false))
 			return err
 		},
-		"delete as left behind": func(s *volumeFixture) error { return leaveBehind(s).Delete(uid) },
-		"attach as left behind": func(s *volumeFixture) error { return leaveBehind(s).Attach(s.t.Context(), uid, "2-1") },
+		"delete as orphaned": func(s *volumeFixture) error { return makeOrphan(s).Delete(uid) },
+		"attach as orphaned": func(s *volumeFixture) error { return makeOrphan(s).Attach(s.t.Context(), uid, "2-1") },
 	}
 
 	for writer, lock := range writerLocks {

@@ -14,7 +14,7 @@ import (
 //
 //	STATE/saved/<uid>.tar
 //
-// The archive outlives the copy. Unless it is empty, it is a left-behind disk with the id <uid>.saved.
+// The archive outlives the copy. Unless it is empty, it is an orphaned disk with the id <uid>.saved.
 
 const (
 	savedExtension = ".tar"
@@ -28,7 +28,7 @@ func (v *Volumes) savedPath(uid string) string {
 }
 
 // listSaved returns the archives that are not empty.
-func (v *Volumes) listSaved() (list []*logv1.LeftDisk) {
+func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
 	entries, _ := os.ReadDir(v.savedDir()) // the directory exists only after the first copy
 	for _, e := range entries {
 		uid, isArchive := strings.CutSuffix(e.Name(), savedExtension)
@@ -39,23 +39,23 @@ func (v *Volumes) listSaved() (list []*logv1.LeftDisk) {
 
 		record, _ := v.readRecord(uid) // without the copy, the id has to do
 		path := v.savedPath(uid)
-		list = append(list, &logv1.LeftDisk{
-			Id:        uid + savedIDSuffix,
-			Disk:      strings.ToValidUTF8(record.Name, "?"),
-			Reason:    "a tar archive with the regions of this copy that another copy's version has replaced",
-			Path:      path,
-			SizeBytes: uint64(hostfs.Usage(path)),
-			LeftTime:  modTime(path),
+		list = append(list, &logv1.OrphanedDisk{
+			Id:         uid + savedIDSuffix,
+			Disk:       strings.ToValidUTF8(record.Name, "?"),
+			Reason:     "a tar archive with the regions of this copy that another copy's version has replaced",
+			Path:       path,
+			SizeBytes:  uint64(hostfs.Usage(path)),
+			OrphanTime: modTime(path),
 		})
 	}
 	return list
 }
 
-// isSaved reports whether a left-behind disk is an archive of saved regions.
-func (v *Volumes) isSaved(d *logv1.LeftDisk) bool { return filepath.Dir(d.Path) == v.savedDir() }
+// isSaved reports whether an orphaned disk is an archive of saved regions.
+func (v *Volumes) isSaved(d *logv1.OrphanedDisk) bool { return filepath.Dir(d.Path) == v.savedDir() }
 
 // deleteSaved deletes the content of an archive. The file stays while its copy does, because a block server may have it open.
-func (v *Volumes) deleteSaved(d *logv1.LeftDisk) error {
+func (v *Volumes) deleteSaved(d *logv1.OrphanedDisk) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.exists(strings.TrimSuffix(d.Id, savedIDSuffix)) {

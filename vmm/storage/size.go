@@ -82,7 +82,7 @@ func (v *Volumes) checkRecordedSize(uid string) error {
 	case blockserver.HasLabel(v.dirOf(uid)):
 		return shrunk
 	}
-	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as a left-behind disk", shrunk, r.Name)
+	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as an orphaned disk", shrunk, r.Name)
 }
 
 // isSizeInLabel reports whether a block server has taken a volume over. Its label then has the size that counts,
@@ -111,7 +111,7 @@ func (v *Volumes) recordSize(o *logv1.VolumeOrder) error {
 	return vmdir.WriteJSON(v.dirOf(o.Uid), volumeFile, r)
 }
 
-// keepIfShrunk moves the file of a volume that is being removed to the left-behind files, if it has shrunk. The user
+// keepIfShrunk moves the file of a volume that is being removed to the orphaned files, if it has shrunk. The user
 // must delete such a volume to get a new one, and may still need its rest.
 func (v *Volumes) keepIfShrunk(uid string) error {
 	path := v.DiskPath(uid)
@@ -122,13 +122,13 @@ func (v *Volumes) keepIfShrunk(uid string) error {
 	if err != nil {
 		return err
 	}
-	return v.leftovers.Add(path, Leftover{Disk: r.Name, Reason: "the volume was deleted", FileBytes: r.Bytes})
+	return v.orphans.Add(path, Orphan{Disk: r.Name, Reason: "the volume was deleted", FileBytes: r.Bytes})
 }
 
-// checkSize returns ErrShrunk if the left-behind disk d in the directory dir is smaller than it was.
-func (l *Leftovers) checkSize(d *logv1.LeftDisk, dir string) error {
+// checkSize returns ErrShrunk if the orphaned disk d in the directory dir is smaller than it was.
+func (l *Orphans) checkSize(d *logv1.OrphanedDisk, dir string) error {
 	if dir != l.volumes.dirOf(d.Id) {
-		return CheckSize(d.Path, readLeftover(dir).FileBytes)
+		return CheckSize(d.Path, readOrphan(dir).FileBytes)
 	}
 
 	if l.volumes.isSizeInLabel(d.Id) {

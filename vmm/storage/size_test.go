@@ -48,10 +48,10 @@ func (s *volumeFixture) wantShrunk(o *logv1.VolumeOrder, size int64) {
 	}
 }
 
-func (s *volumeFixture) leftovers() *Leftovers {
+func (s *volumeFixture) orphans() *Orphans {
 	s.t.Helper()
 	state, log := filepath.Dir(s.root), slog.New(slog.DiscardHandler)
-	left := NewLeftovers(state, s.trash, log, s.Volumes, NewSnapshots(state, s.trash, log, nil))
+	left := NewOrphans(state, s.trash, log, s.Volumes, NewSnapshots(state, s.trash, log, nil))
 	if err := left.Recover(); err != nil {
 		s.t.Fatal(err)
 	}
@@ -162,7 +162,7 @@ func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 
 func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	left := s.leftovers()
+	left := s.orphans()
 	o := volumeOrder("1-1", 8, rawFormat)
 	s.SetOrders(orderList(o), 1)
 	if err := os.WriteFile(s.DiskPath(o.Uid), []byte("the rest"), 0o600); err != nil {
@@ -173,37 +173,37 @@ func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 	s.SetOrders(orderList(o), 2)
 	list, err := left.List()
 	if err != nil || len(list) != 1 || s.exists(o.Uid) {
-		t.Fatalf("left behind: %v, %v", list, err)
+		t.Fatalf("orphaned: %v, %v", list, err)
 	}
 	if rest, err := os.ReadFile(list[0].Path); string(rest) != "the rest" {
 		t.Errorf("the file has %q: %v", rest, err)
 	}
 }
 
-func TestShrunkLeftoverIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
-	for name, leave := range map[string]func(*volumeFixture, *Leftovers) error{
-		"a volume that the cluster does not know": func(s *volumeFixture, _ *Leftovers) error {
+func TestShrunkOrphanIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
+	for name, leave := range map[string]func(*volumeFixture, *Orphans) error{
+		"a volume that the cluster does not know": func(s *volumeFixture, _ *Orphans) error {
 			s.SetOrders(orderList(volumeOrder("1-1", 2, rawFormat)), 1)
 			return nil
 		},
-		"a disk of a VM": func(s *volumeFixture, left *Leftovers) error {
+		"a disk of a VM": func(s *volumeFixture, left *Orphans) error {
 			path := filepath.Join(filepath.Dir(s.root), "data.raw")
 			if err := os.WriteFile(path, make([]byte, 2<<20), 0o600); err != nil {
 				return err
 			}
-			return left.Add(path, Leftover{Disk: "data"})
+			return left.Add(path, Orphan{Disk: "data"})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newVolumeFixture(t, t.TempDir())
-			left := s.leftovers()
+			left := s.orphans()
 			if err := leave(s, left); err != nil {
 				t.Fatal(err)
 			}
 			s.SetOrders(nil, 2)
 			list, err := left.List()
 			if err != nil || len(list) != 1 {
-				t.Fatalf("left behind: %v, %v", list, err)
+				t.Fatalf("orphaned: %v, %v", list, err)
 			}
 			attach := func(mib uint64) error {
 				o := volumeOrder("1-2", mib, rawFormat)

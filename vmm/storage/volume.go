@@ -48,7 +48,7 @@ type Volumes struct {
 	observe     func(*logv1.VolumeInventory)
 	log         *slog.Logger
 	servers     *blockserver.Supervisor
-	leftovers   *Leftovers      // set by NewLeftovers
+	orphans     *Orphans        // set by NewOrphans
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 

@@ -35,7 +35,7 @@ var printed = map[string]proto.Message{
 	"cluster remove": &blixardv1.Node{},
 	"cluster pins":   &blixardv1.Pins{}, "cluster pins show": &blixardv1.Pins{}, "cluster pins set": &blixardv1.Pins{},
 	"cluster settings": &blixardv1.Settings{}, "cluster settings show": &blixardv1.Settings{}, "cluster settings set": &blixardv1.Settings{},
-	"disk list": &blixardv1.ListVMsResponse{}, "disk delete": &blixardv1.LeftDisk{},
+	"disk list": &blixardv1.ListVMsResponse{}, "disk delete": &blixardv1.OrphanedDisk{},
 	"deploy": &blixardv1.DeployPlan{}, "vm unshare": &blixardv1.VM{}, "vm diff": &blixardv1.ListVMGenerationsResponse{}, "vm key": &blixardv1.HostKey{},
 	"rehearse":   &blixardv1.RehearseLossResponse{},
 	"events":     &blixardv1.Event{},

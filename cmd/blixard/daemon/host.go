@@ -123,27 +123,27 @@ func (l localHost) WriteSnapshot(ctx context.Context, snapshot string, next func
 	return h.WriteSnapshot(ctx, snapshot, next)
 }
 
-func (l localHost) ListLeftDisks() ([]*logv1.LeftDisk, error) {
+func (l localHost) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
 	if h, err := l.runner(); err == nil {
-		return h.ListLeftovers()
+		return h.ListOrphans()
 	}
 	return nil, nil
 }
 
-func (l localHost) AttachLeftDisk(ctx context.Context, id, volume string) error {
+func (l localHost) AttachOrphanedDisk(ctx context.Context, id, volume string) error {
 	h, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.AttachLeftover(ctx, id, volume)
+	return h.AttachOrphan(ctx, id, volume)
 }
 
-func (l localHost) DeleteLeftDisk(id string) error {
+func (l localHost) DeleteOrphanedDisk(id string) error {
 	h, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.DeleteLeftover(id)
+	return h.DeleteOrphan(id)
 }
 
 func (l localHost) Stats(context.Context) (all []*blixardv1.VMStats) {

@@ -90,7 +90,7 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 	if !view.HasOnly(d.Status().Identity.ID) { // isAlone has read an older state
 		return failedPrecondition("another node has joined the cluster of this node", "'blixard node list' shows it")
 	}
-	left, err := localHost{d}.ListLeftDisks()
+	left, err := localHost{d}.ListOrphanedDisks()
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 		names           []string
 	}{
 		{"VMs", "vm delete", vms}, {"snapshots", "snapshot delete", snapshots}, {"volumes", "volume delete", volumes},
-		{"secrets", "secret delete", secrets}, {"left-behind disks", "disk delete", disks},
+		{"secrets", "secret delete", secrets}, {"orphaned disks", "disk delete", disks},
 	} {
 		const maxNames = 20
 		if n := len(kind.names); n > 0 {

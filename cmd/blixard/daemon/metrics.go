@@ -71,10 +71,10 @@ var (
 	descDiskR   = newDesc("vm_disk_read_bytes_total", "Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
 	descDiskW   = newDesc("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm",
 		"uid")
-	descNetR  = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
-	descNetS  = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
-	descLeft  = newDesc("host_left_disk_bytes", "Disk space used by left-behind disks on this host. No VM uses them, and no user has deleted them.")
-	descProcs = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
+	descNetR     = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
+	descNetS     = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
+	descOrphaned = newDesc("host_orphaned_disk_bytes", "Disk space used by orphaned disks on this host. No VM uses them, and no user has deleted them.")
+	descProcs    = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
 )
 
 func newMetrics(d *daemon) *metrics {
@@ -220,12 +220,12 @@ func (m *metrics) collectHost(view *cluster.State, out chan<- prometheus.Metric)
 	if live == nil || live.host == nil {
 		return
 	}
-	if left, err := live.host.ListLeftovers(); err == nil {
+	if left, err := live.host.ListOrphans(); err == nil {
 		bytes := uint64(0)
 		for _, d := range left {
 			bytes += d.SizeBytes
 		}
-		out <- prometheus.MustNewConstMetric(descLeft, prometheus.GaugeValue, float64(bytes))
+		out <- prometheus.MustNewConstMetric(descOrphaned, prometheus.GaugeValue, float64(bytes))
 	}
 	for _, u := range live.host.Usage() {
 		name := ""

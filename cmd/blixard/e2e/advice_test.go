@@ -71,7 +71,7 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 	ran.paste(`cd $BLIXARD_DATA_DIR/host/volumes && mkdir 9-9 && echo x >9-9/disk && echo '{"version":1,"uid":"9-9","name":"old","format":1}' >9-9/volume.json`)
 	ran.paste(first.paste("blixard user invite ann --role admin").out)
 	line := first.invitation()
-	for _, kind := range []string{"VMs: 2", "snapshots: 1", "volumes: 1", "secrets: 1", "left-behind disks: 1"} {
+	for _, kind := range []string{"VMs: 2", "snapshots: 1", "volumes: 1", "secrets: 1", "orphaned disks: 1"} {
 		ran.follow(ran.refused(line, kind).next(0))
 	}
 	damaged := mtls.NewToken(mtls.Authority{}, []string{first.address}).String()

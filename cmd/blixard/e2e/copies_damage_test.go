@@ -178,7 +178,7 @@ func TestDamagedCopyRottenByte(t *testing.T) {
 	g.repairFrom("data", healthy)
 	g.checkGuestReads(coldOffset, "good data")
 	g.awaitEqualCopies()
-	g.checkLeftBehind(rotten, "food data")
+	g.checkOrphaned(rotten, "food data")
 
 	t.Log("a repair from the writer, which the guest does not notice")
 	before = g.status()
@@ -186,7 +186,7 @@ func TestDamagedCopyRottenByte(t *testing.T) {
 	g.checkVerifyFindsDifference("data")
 	g.repairFrom("data", g.writer)
 	g.checkFileHas(g.mirror, coldOffset, "good data")
-	g.checkLeftBehind(g.mirror, "mood data")
+	g.checkOrphaned(g.mirror, "mood data")
 	g.checkSameStart(before)
 	g.Must("volume", "verify", "data")
 
@@ -197,7 +197,7 @@ func TestDamagedCopyRottenByte(t *testing.T) {
 	g.awaitStatus("the new copy", func(s *blixardv1.VMStatus) bool {
 		return hasTwoCopies(s) && s.CopyNodes[0] != drained.Name
 	})
-	g.checkLeftBehind(drained, "good data")
+	g.checkOrphaned(drained, "good data")
 }
 
 // checkVerifyFindsDifference checks the result of 'volume verify', and its event.
@@ -218,11 +218,11 @@ func (d *database) repairFrom(volume string, source *Node) {
 	d.Must("-y", "--timeout", "4m", "volume", "repair", volume, "--from", source.Name)
 }
 
-// checkLeftBehind waits until 'disk list --left' shows a file on a host that contains a text.
-func (g *copiedGuest) checkLeftBehind(n *Node, text string) {
+// checkOrphaned waits until 'disk list --orphaned' shows a file on a host that contains a text.
+func (g *copiedGuest) checkOrphaned(n *Node, text string) {
 	g.t.Helper()
-	g.poll(fmt.Sprintf("a left-behind disk with %q on %s", text, n.Name), func() error {
-		list := g.Must("disk", "list", "--left", "-o", "wide")
+	g.poll(fmt.Sprintf("an orphaned disk with %q on %s", text, n.Name), func() error {
+		list := g.Must("disk", "list", "--orphaned", "-o", "wide")
 		for path := range strings.FieldsSeq(list) {
 			if !strings.HasPrefix(path, n.DataDir+"/") {
 				continue

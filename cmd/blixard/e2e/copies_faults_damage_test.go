@@ -25,7 +25,7 @@ func (d *database) truncateWriter() {
 
 	d.awaitRest()
 	d.verifyVolume()
-	d.deleteLeftDisks()
+	d.deleteOrphanedDisks()
 }
 
 func (d *database) truncateMirror() {
@@ -56,7 +56,7 @@ func (d *database) goBackInTime(n *Node) {
 
 	d.awaitRest()
 	d.verifyVolume()
-	d.deleteLeftDisks()
+	d.deleteOrphanedDisks()
 }
 
 // canary is a file of one page in the volume.
@@ -103,7 +103,7 @@ func (d *database) rot(victim, healthy *Node) {
 	d.awaitRest()
 	d.checkCanary(c)
 	d.verifyVolume()
-	d.deleteLeftDisks()
+	d.deleteOrphanedDisks()
 }
 
 // copyRole is the role that a host has during a fault.
@@ -164,10 +164,10 @@ func (d *database) verifyVolume() {
 	d.Must("volume", "verify", "pgdata")
 }
 
-// deleteLeftDisks lets each host have a copy again.
-func (d *database) deleteLeftDisks() {
+// deleteOrphanedDisks lets each host have a copy again.
+func (d *database) deleteOrphanedDisks() {
 	d.t.Helper()
-	for line := range strings.Lines(d.Must("disk", "list", "--left")) {
+	for line := range strings.Lines(d.Must("disk", "list", "--orphaned")) {
 		name, _, _ := strings.Cut(line, " ")
 		if strings.Contains(name, "/") {
 			d.Must("-y", "disk", "delete", name)

@@ -85,9 +85,9 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	}
 
 	c.Must("vm", "delete", "-y", "roamer")
-	c.Eventually(60*time.Second, "the copies are gone, and nothing is left behind", func() error {
+	c.Eventually(60*time.Second, "the copies are gone, and nothing is orphaned", func() error {
 		left, _ := filepath.Glob(filepath.Join(filepath.Dir(writer.DataDir), "*", "nix", "runners", "*"))
-		left = slices.Concat(left, copyDirs(writer), copyDirs(mirror), strings.Fields(c.Must("disk", "list", "--left", "-o", "name")))
+		left = slices.Concat(left, copyDirs(writer), copyDirs(mirror), strings.Fields(c.Must("disk", "list", "--orphaned", "-o", "name")))
 		if len(left) > 0 {
 			return fmt.Errorf("%q", left)
 		}

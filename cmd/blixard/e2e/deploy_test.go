@@ -201,8 +201,8 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	expectData(c.Node(2))
 	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")
 	expectData(c.Node(3))
-	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).DataDir, "host", "vms", vm.Uid)) {
-		t.Errorf("n2 still has files of the VM; left behind: %q", left)
+	if left := c.Must("disk", "list", "--orphaned", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).DataDir, "host", "vms", vm.Uid)) {
+		t.Errorf("n2 still has files of the VM; orphaned: %q", left)
 	}
 	c.Must("node", "drain", "n3", "--stop-local")
 	c.Must("node", "restore", "n3")

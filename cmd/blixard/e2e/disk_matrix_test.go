@@ -104,7 +104,7 @@ var calmRows = []row{
 			})
 		}
 	}, true},
-	{"disk attach, disk delete", "==========", (*matrix).attachLeft, false},
+	{"disk attach, disk delete", "==========", (*matrix).attachOrphan, false},
 	{"files missing", "==========", (*matrix).hideFiles, false},
 	{"vm delete", "--===--=-=", (*matrix).deleteAll, false},
 }
@@ -681,14 +681,14 @@ func (m *matrix) recoverVolume() {
 	})
 	writer.Start().Await()
 	m.AwaitReady()
-	m.AwaitOutput("safe", "disk", "list", "--left")
+	m.AwaitOutput("safe", "disk", "list", "--orphaned")
 	for _, vm := range m.existingVMs() {
 		m.Await(vm, 120*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
 	}
 }
 
-// attachLeft turns one left-behind disk into a volume, and deletes another.
-func (m *matrix) attachLeft() {
+// attachOrphan turns one orphaned disk into a volume, and deletes another.
+func (m *matrix) attachOrphan() {
 	vm, node := m.VM("data")
 	volumes := filepath.Join(m.Named(node).DataDir, "host", "volumes")
 	for _, uid := range []string{"9-8", "9-9"} {
@@ -706,15 +706,15 @@ func (m *matrix) attachLeft() {
 			}
 		}
 	}
-	if out := m.Must("disk", "list", "--left"); !strings.Contains(out, "9-8") || !strings.Contains(out, "9-9") {
+	if out := m.Must("disk", "list", "--orphaned"); !strings.Contains(out, "9-8") || !strings.Contains(out, "9-9") {
 		m.t.Fatal(out)
 	}
-	if bytes, ok := metricValue(m.Named(node).scrapeMetrics(), "blixard_host_left_disk_bytes"); !ok || bytes == 0 {
-		m.recordFault("the metric for left-behind disks is %v", bytes)
+	if bytes, ok := metricValue(m.Named(node).scrapeMetrics(), "blixard_host_orphaned_disk_bytes"); !ok || bytes == 0 {
+		m.recordFault("the metric for orphaned disks is %v", bytes)
 	}
 	m.Must("disk", "attach", node+"/9-9", "found")
 	m.Must("-y", "disk", "delete", node+"/9-8")
-	if out := m.Must("disk", "list", "--left", "-o", "name"); strings.Contains(out, "9-") {
+	if out := m.Must("disk", "list", "--orphaned", "-o", "name"); strings.Contains(out, "9-") {
 		m.recordFault("left after both have gone: %s", out)
 	}
 	m.Must(m.createArgs("finder", "found", "--volume", "found")...)

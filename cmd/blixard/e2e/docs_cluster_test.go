@@ -84,7 +84,7 @@ var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
 	}
 
 	p.Run("node confirm-off")
-	n1.AwaitOutput("db", "disk", "list", "--left")
+	n1.AwaitOutput("db", "disk", "list", "--orphaned")
 	p.Run("disk list")
 })
 

@@ -82,7 +82,7 @@ func TestHostWithoutDatabaseEndsItsGuestBeforeItJoins(t *testing.T) {
 	checkEnded(t, earlier)
 
 	// The old file has one writer, and so has the VM.
-	c.AwaitOutput(volume, "disk", "list", "--left")
+	c.AwaitOutput(volume, "disk", "list", "--orphaned")
 	c.Must("disk", "attach", writer.Name+"/"+volume, "old")
 	c.Must(create("second", "--volume", "old", "--cmdline", "blixard.count=old")...)
 	c.AwaitOutput("disk old has counted to", "vm", "logs", "second")
@@ -233,7 +233,7 @@ func TestNewClusterSetsTheDisksOfTheEarlierOneAside(t *testing.T) {
 }
 
 // The VM is running, and its cluster has no record of the volume, as after a restore from an older backup.
-func TestLeftDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
+func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	c := startSlowCluster(t)
 	create := pushGuest(c)
 	c.Must("volume", "create", "plain", "--size", "16")

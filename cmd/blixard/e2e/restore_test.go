@@ -154,7 +154,7 @@ func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
 }
 
 // After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
-// its VMs are left behind instead of deleted.
+// its VMs are orphaned instead of deleted.
 func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -193,8 +193,8 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"still runs VMs", "'blixard shutdown'"}, join...)
 	c.Must("shutdown", "--data-dir", late.DataDir, "--run-dir", late.RunDir)
 	c.Must(join...)
-	c.Eventually(90*time.Second, "the directory of the VM is left behind", func() error {
-		r, err := c.Client().API.Disk.ListLeftDisks(testContext(t), &blixardv1.ListLeftDisksRequest{})
+	c.Eventually(90*time.Second, "the directory of the VM is orphaned", func() error {
+		r, err := c.Client().API.Disk.ListOrphanedDisks(testContext(t), &blixardv1.ListOrphanedDisksRequest{})
 		if err != nil {
 			return err
 		}
@@ -203,7 +203,7 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 				return nil
 			}
 		}
-		return fmt.Errorf("left behind: %v", r.GetDisks())
+		return fmt.Errorf("orphaned: %v", r.GetDisks())
 	})
 }
 

@@ -30,8 +30,8 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	n2.Must("shutdown")
 	n2.Must("cluster", "join", n1.invite("--role", "host"))
 	n2.Must("vm", "list")
-	n1.AwaitOutput("no record of this volume", "disk", "list", "--left")
-	if out := n1.Must("disk", "list", "--left"); strings.Contains(out, "n2-lost") {
+	n1.AwaitOutput("no record of this volume", "disk", "list", "--orphaned")
+	if out := n1.Must("disk", "list", "--orphaned"); strings.Contains(out, "n2-lost") {
 		t.Error(out)
 	}
 }
@@ -56,7 +56,7 @@ func TestRestoreWarnsWithoutTheKeyOfTheSecrets(t *testing.T) {
 	n3.Fails(0, []string{"lacks the secrets.key", "secrets: 1"}, "cluster", "restore", "-y", "last.backup")
 }
 
-func TestLeftCopiesAreNamedByHost(t *testing.T) {
+func TestOrphanedCopiesAreNamedByHost(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	for _, name := range []string{"n1", "n2"} {
@@ -69,7 +69,7 @@ func TestLeftCopiesAreNamedByHost(t *testing.T) {
 	}
 	c.Fails(failure.ExitUsage, []string{"HOST/ID"}, "-y", "disk", "delete", "9-9")
 	c.Must("-y", "disk", "delete", "n2/9-9")
-	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "n1/9-9\n" {
-		t.Errorf("left behind: %q", left)
+	if left := c.Must("disk", "list", "--orphaned", "-o", "name"); left != "n1/9-9\n" {
+		t.Errorf("orphaned: %q", left)
 	}
 }

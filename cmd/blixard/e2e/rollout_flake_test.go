@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-func TestRolloutOfFlakeReplicasLeavesDisksBehind(t *testing.T) {
+func TestRolloutOfFlakeReplicasOrphansDisks(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
@@ -24,10 +24,10 @@ func TestRolloutOfFlakeReplicasLeavesDisksBehind(t *testing.T) {
 	c.mustPrint([]string{"db-1 has booted on n1. db-2 has booted on n1."}, "deploy", flake(2, ""))
 	c.mustPrint([]string{"2 replicas, one at a time"}, "deploy", "-y", flake(2, "mem = 128;"))
 	c.Must("deploy", "--rollback", "--project", "shop")
-	c.mustPrint([]string{"db changed replicas 2 → 1 delete 1; its disks are left behind"}, "deploy", "-y", flake(1, ""))
+	c.mustPrint([]string{"db changed replicas 2 → 1 delete 1; its disks are orphaned"}, "deploy", "-y", flake(1, ""))
 	c.Must("deploy", "--down", "--volumes", "-y", "--project", "shop")
-	if left := c.Must("disk", "list", "--left"); !strings.Contains(left, "db-2") || strings.Contains(left, "db-1") {
-		t.Errorf("the left-behind disks:\n%s", left)
+	if left := c.Must("disk", "list", "--orphaned"); !strings.Contains(left, "db-2") || strings.Contains(left, "db-1") {
+		t.Errorf("the orphaned disks:\n%s", left)
 	}
 }
 
@@ -99,8 +99,8 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	t.Logf("All %d confirmed records are there. Time without service: %.1f s", confirmed, silence.Seconds())
 
 	c.Must("deploy", "--down", "--project", "shop", "-y")
-	c.Eventually(time.Minute, "the disk with copies is left behind", func() error {
-		if r := c.Run("disk", "list", "--left"); !strings.Contains(r.out, "db.") {
+	c.Eventually(time.Minute, "the disk with copies is orphaned", func() error {
+		if r := c.Run("disk", "list", "--orphaned"); !strings.Contains(r.out, "db.") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

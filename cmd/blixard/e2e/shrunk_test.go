@@ -111,9 +111,9 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	c.Await("db", time.Minute, "lacks its layer", func(vm *logv1.VM, _ string) bool { return vm.Disks[0].Missing != "" })
 	c.Must("--yes", "vm", "start", "db", "--new-disks", "layer")
 	c.expectOutput(`^$`, "exec", "db", "ls", "/srv")
-	left := orPanic(filepath.Glob(filepath.Join(host, "left", "*", "data")))
+	left := orPanic(filepath.Glob(filepath.Join(host, "orphaned", "*", "data")))
 	if len(left) != 1 {
-		t.Fatalf("left behind: %q", left)
+		t.Fatalf("orphaned: %q", left)
 	}
 	wantShortFile(t, left[0])
 }

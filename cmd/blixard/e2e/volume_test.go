@@ -85,7 +85,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 		t.Error("placed away from its volumes", second.GetPlacement())
 	}
 
-	// An unknown volume is kept and listed.
+	// An orphaned volume is kept and listed.
 	stray := filepath.Join(host.DataDir, "host", "volumes", "9-9")
 	if err := os.MkdirAll(stray, 0o700); err != nil {
 		t.Fatal(err)

@@ -735,8 +735,8 @@ func (x *WriteVolumeOptions) GetSession() uint64 {
 	return 0
 }
 
-// LeftDisk is data that no VM uses and that no user has deleted.
-type LeftDisk struct {
+// OrphanedDisk is data that no VM uses and that no user has deleted.
+type OrphanedDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The name of the host that has the data.
@@ -747,8 +747,8 @@ type LeftDisk struct {
 	// The name of the disk or volume.
 	Disk string `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Why the host has kept the data: a sentence for people.
-	Reason    string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	LeaveTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=leave_time,json=leaveTime,proto3" json:"leave_time,omitempty"`
+	Reason     string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	OrphanTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=orphan_time,json=orphanTime,proto3" json:"orphan_time,omitempty"`
 	// The space that the data uses on its host.
 	UsedBytes uint64 `protobuf:"varint,8,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	// Unset: the data is a directory or a snapshot, and cannot become a volume.
@@ -761,20 +761,20 @@ type LeftDisk struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *LeftDisk) Reset() {
-	*x = LeftDisk{}
+func (x *OrphanedDisk) Reset() {
+	*x = OrphanedDisk{}
 	mi := &file_blixard_v1_disk_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *LeftDisk) String() string {
+func (x *OrphanedDisk) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*LeftDisk) ProtoMessage() {}
+func (*OrphanedDisk) ProtoMessage() {}
 
-func (x *LeftDisk) ProtoReflect() protoreflect.Message {
+func (x *OrphanedDisk) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_disk_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -786,108 +786,108 @@ func (x *LeftDisk) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use LeftDisk.ProtoReflect.Descriptor instead.
-func (*LeftDisk) Descriptor() ([]byte, []int) {
+// Deprecated: Use OrphanedDisk.ProtoReflect.Descriptor instead.
+func (*OrphanedDisk) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *LeftDisk) GetId() string {
+func (x *OrphanedDisk) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetNode() string {
+func (x *OrphanedDisk) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetVm() string {
+func (x *OrphanedDisk) GetVm() string {
 	if x != nil {
 		return x.Vm
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetVmUid() string {
+func (x *OrphanedDisk) GetVmUid() string {
 	if x != nil {
 		return x.VmUid
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetDisk() string {
+func (x *OrphanedDisk) GetDisk() string {
 	if x != nil {
 		return x.Disk
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetReason() string {
+func (x *OrphanedDisk) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetLeaveTime() *timestamppb.Timestamp {
+func (x *OrphanedDisk) GetOrphanTime() *timestamppb.Timestamp {
 	if x != nil {
-		return x.LeaveTime
+		return x.OrphanTime
 	}
 	return nil
 }
 
-func (x *LeftDisk) GetUsedBytes() uint64 {
+func (x *OrphanedDisk) GetUsedBytes() uint64 {
 	if x != nil {
 		return x.UsedBytes
 	}
 	return 0
 }
 
-func (x *LeftDisk) GetFormat() VolumeFormat {
+func (x *OrphanedDisk) GetFormat() VolumeFormat {
 	if x != nil {
 		return x.Format
 	}
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
-func (x *LeftDisk) GetSizeBytes() uint64 {
+func (x *OrphanedDisk) GetSizeBytes() uint64 {
 	if x != nil {
 		return x.SizeBytes
 	}
 	return 0
 }
 
-func (x *LeftDisk) GetPath() string {
+func (x *OrphanedDisk) GetPath() string {
 	if x != nil {
 		return x.Path
 	}
 	return ""
 }
 
-type ListLeftDisksRequest struct {
+type ListOrphanedDisksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListLeftDisksRequest) Reset() {
-	*x = ListLeftDisksRequest{}
+func (x *ListOrphanedDisksRequest) Reset() {
+	*x = ListOrphanedDisksRequest{}
 	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListLeftDisksRequest) String() string {
+func (x *ListOrphanedDisksRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListLeftDisksRequest) ProtoMessage() {}
+func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
-func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
+func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -899,34 +899,34 @@ func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListLeftDisksRequest.ProtoReflect.Descriptor instead.
-func (*ListLeftDisksRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
+func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
 }
 
-type ListLeftDisksResponse struct {
+type ListOrphanedDisksResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Disks []*LeftDisk            `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks []*OrphanedDisk        `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
 	// The names of hosts that did not respond.
 	UnreachableNodes []string `protobuf:"bytes,2,rep,name=unreachable_nodes,json=unreachableNodes,proto3" json:"unreachable_nodes,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
-func (x *ListLeftDisksResponse) Reset() {
-	*x = ListLeftDisksResponse{}
+func (x *ListOrphanedDisksResponse) Reset() {
+	*x = ListOrphanedDisksResponse{}
 	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListLeftDisksResponse) String() string {
+func (x *ListOrphanedDisksResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListLeftDisksResponse) ProtoMessage() {}
+func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
-func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
+func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -938,52 +938,52 @@ func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListLeftDisksResponse.ProtoReflect.Descriptor instead.
-func (*ListLeftDisksResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
+func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *ListLeftDisksResponse) GetDisks() []*LeftDisk {
+func (x *ListOrphanedDisksResponse) GetDisks() []*OrphanedDisk {
 	if x != nil {
 		return x.Disks
 	}
 	return nil
 }
 
-func (x *ListLeftDisksResponse) GetUnreachableNodes() []string {
+func (x *ListOrphanedDisksResponse) GetUnreachableNodes() []string {
 	if x != nil {
 		return x.UnreachableNodes
 	}
 	return nil
 }
 
-type AttachLeftDiskRequest struct {
+type AttachOrphanedDiskRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// LeftDisk.id
+	// OrphanedDisk.id
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The name of the new volume.
 	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	// LeftDisk.node. Required, because the copies of one volume have the same id.
+	// OrphanedDisk.node. Required, because the copies of one volume have the same id.
 	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AttachLeftDiskRequest) Reset() {
-	*x = AttachLeftDiskRequest{}
+func (x *AttachOrphanedDiskRequest) Reset() {
+	*x = AttachOrphanedDiskRequest{}
 	mi := &file_blixard_v1_disk_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AttachLeftDiskRequest) String() string {
+func (x *AttachOrphanedDiskRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AttachLeftDiskRequest) ProtoMessage() {}
+func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
-func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
+func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_disk_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -995,63 +995,63 @@ func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AttachLeftDiskRequest.ProtoReflect.Descriptor instead.
-func (*AttachLeftDiskRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
+func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *AttachLeftDiskRequest) GetRequestId() string {
+func (x *AttachOrphanedDiskRequest) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
 	}
 	return ""
 }
 
-func (x *AttachLeftDiskRequest) GetId() string {
+func (x *AttachOrphanedDiskRequest) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *AttachLeftDiskRequest) GetVolume() string {
+func (x *AttachOrphanedDiskRequest) GetVolume() string {
 	if x != nil {
 		return x.Volume
 	}
 	return ""
 }
 
-func (x *AttachLeftDiskRequest) GetNode() string {
+func (x *AttachOrphanedDiskRequest) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-type DeleteLeftDiskRequest struct {
+type DeleteOrphanedDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// LeftDisk.id
+	// OrphanedDisk.id
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// LeftDisk.node. Required, because the copies of one volume have the same id.
+	// OrphanedDisk.node. Required, because the copies of one volume have the same id.
 	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DeleteLeftDiskRequest) Reset() {
-	*x = DeleteLeftDiskRequest{}
+func (x *DeleteOrphanedDiskRequest) Reset() {
+	*x = DeleteOrphanedDiskRequest{}
 	mi := &file_blixard_v1_disk_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DeleteLeftDiskRequest) String() string {
+func (x *DeleteOrphanedDiskRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DeleteLeftDiskRequest) ProtoMessage() {}
+func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
-func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
+func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_disk_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1063,19 +1063,19 @@ func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DeleteLeftDiskRequest.ProtoReflect.Descriptor instead.
-func (*DeleteLeftDiskRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
+func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *DeleteLeftDiskRequest) GetId() string {
+func (x *DeleteOrphanedDiskRequest) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *DeleteLeftDiskRequest) GetNode() string {
+func (x *DeleteOrphanedDiskRequest) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
@@ -1133,43 +1133,43 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\avm_spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"\xc0\x02\n" +
-	"\bLeftDisk\x12\x0e\n" +
+	"\asession\x18\x05 \x01(\x04R\asession\"\xc6\x02\n" +
+	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02vm\x18\x03 \x01(\tR\x02vm\x12\x15\n" +
 	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04disk\x18\x05 \x01(\tR\x04disk\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x129\n" +
-	"\n" +
-	"leave_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tleaveTime\x12\x1d\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12;\n" +
+	"\vorphan_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"orphanTime\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\b \x01(\x04R\tusedBytes\x120\n" +
 	"\x06format\x18\t \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\n" +
 	" \x01(\x04R\tsizeBytes\x12\x12\n" +
-	"\x04path\x18\v \x01(\tR\x04path\"\x16\n" +
-	"\x14ListLeftDisksRequest\"p\n" +
-	"\x15ListLeftDisksResponse\x12*\n" +
-	"\x05disks\x18\x01 \x03(\v2\x14.blixard.v1.LeftDiskR\x05disks\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"r\n" +
-	"\x15AttachLeftDiskRequest\x12\x1d\n" +
+	"\x04path\x18\v \x01(\tR\x04path\"\x1a\n" +
+	"\x18ListOrphanedDisksRequest\"x\n" +
+	"\x19ListOrphanedDisksResponse\x12.\n" +
+	"\x05disks\x18\x01 \x03(\v2\x18.blixard.v1.OrphanedDiskR\x05disks\x12+\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"v\n" +
+	"\x19AttachOrphanedDiskRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\";\n" +
-	"\x15DeleteLeftDiskRequest\x12\x0e\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"?\n" +
+	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node2\xdf\x03\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node2\xff\x03\n" +
 	"\vDiskService\x12G\n" +
 	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12S\n" +
 	"\fCaptureDisks\x12\x1f.blixard.v1.CaptureDisksRequest\x1a .blixard.v1.CaptureDisksResponse0\x01\x12C\n" +
-	"\vWriteVolume\x12\x1e.blixard.v1.WriteVolumeRequest\x1a\x12.blixard.v1.Volume(\x01\x12Y\n" +
-	"\rListLeftDisks\x12 .blixard.v1.ListLeftDisksRequest\x1a!.blixard.v1.ListLeftDisksResponse\"\x03\x90\x02\x01\x12G\n" +
-	"\x0eAttachLeftDisk\x12!.blixard.v1.AttachLeftDiskRequest\x1a\x12.blixard.v1.Volume\x12I\n" +
-	"\x0eDeleteLeftDisk\x12!.blixard.v1.DeleteLeftDiskRequest\x1a\x14.blixard.v1.LeftDiskB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\vWriteVolume\x12\x1e.blixard.v1.WriteVolumeRequest\x1a\x12.blixard.v1.Volume(\x01\x12e\n" +
+	"\x11ListOrphanedDisks\x12$.blixard.v1.ListOrphanedDisksRequest\x1a%.blixard.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12O\n" +
+	"\x12AttachOrphanedDisk\x12%.blixard.v1.AttachOrphanedDiskRequest\x1a\x12.blixard.v1.Volume\x12U\n" +
+	"\x12DeleteOrphanedDisk\x12%.blixard.v1.DeleteOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDiskB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_disk_proto_rawDescOnce sync.Once
@@ -1185,26 +1185,26 @@ func file_blixard_v1_disk_proto_rawDescGZIP() []byte {
 
 var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_blixard_v1_disk_proto_goTypes = []any{
-	(*DiskData)(nil),              // 0: blixard.v1.DiskData
-	(*DiskHeader)(nil),            // 1: blixard.v1.DiskHeader
-	(*DiskChunk)(nil),             // 2: blixard.v1.DiskChunk
-	(*DiskEnd)(nil),               // 3: blixard.v1.DiskEnd
-	(*ReadDiskRequest)(nil),       // 4: blixard.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),      // 5: blixard.v1.ReadDiskResponse
-	(*CaptureDisksRequest)(nil),   // 6: blixard.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),  // 7: blixard.v1.CaptureDisksResponse
-	(*DiskMoment)(nil),            // 8: blixard.v1.DiskMoment
-	(*WriteVolumeRequest)(nil),    // 9: blixard.v1.WriteVolumeRequest
-	(*WriteVolumeOptions)(nil),    // 10: blixard.v1.WriteVolumeOptions
-	(*LeftDisk)(nil),              // 11: blixard.v1.LeftDisk
-	(*ListLeftDisksRequest)(nil),  // 12: blixard.v1.ListLeftDisksRequest
-	(*ListLeftDisksResponse)(nil), // 13: blixard.v1.ListLeftDisksResponse
-	(*AttachLeftDiskRequest)(nil), // 14: blixard.v1.AttachLeftDiskRequest
-	(*DeleteLeftDiskRequest)(nil), // 15: blixard.v1.DeleteLeftDiskRequest
-	(VolumeFormat)(0),             // 16: blixard.v1.VolumeFormat
-	(*VMSpec)(nil),                // 17: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*Volume)(nil),                // 19: blixard.v1.Volume
+	(*DiskData)(nil),                  // 0: blixard.v1.DiskData
+	(*DiskHeader)(nil),                // 1: blixard.v1.DiskHeader
+	(*DiskChunk)(nil),                 // 2: blixard.v1.DiskChunk
+	(*DiskEnd)(nil),                   // 3: blixard.v1.DiskEnd
+	(*ReadDiskRequest)(nil),           // 4: blixard.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),          // 5: blixard.v1.ReadDiskResponse
+	(*CaptureDisksRequest)(nil),       // 6: blixard.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),      // 7: blixard.v1.CaptureDisksResponse
+	(*DiskMoment)(nil),                // 8: blixard.v1.DiskMoment
+	(*WriteVolumeRequest)(nil),        // 9: blixard.v1.WriteVolumeRequest
+	(*WriteVolumeOptions)(nil),        // 10: blixard.v1.WriteVolumeOptions
+	(*OrphanedDisk)(nil),              // 11: blixard.v1.OrphanedDisk
+	(*ListOrphanedDisksRequest)(nil),  // 12: blixard.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil), // 13: blixard.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil), // 14: blixard.v1.AttachOrphanedDiskRequest
+	(*DeleteOrphanedDiskRequest)(nil), // 15: blixard.v1.DeleteOrphanedDiskRequest
+	(VolumeFormat)(0),                 // 16: blixard.v1.VolumeFormat
+	(*VMSpec)(nil),                    // 17: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
+	(*Volume)(nil),                    // 19: blixard.v1.Volume
 }
 var file_blixard_v1_disk_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.DiskData.header:type_name -> blixard.v1.DiskHeader
@@ -1217,21 +1217,21 @@ var file_blixard_v1_disk_proto_depIdxs = []int32{
 	10, // 7: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
 	0,  // 8: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
 	17, // 9: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	18, // 10: blixard.v1.LeftDisk.leave_time:type_name -> google.protobuf.Timestamp
-	16, // 11: blixard.v1.LeftDisk.format:type_name -> blixard.v1.VolumeFormat
-	11, // 12: blixard.v1.ListLeftDisksResponse.disks:type_name -> blixard.v1.LeftDisk
+	18, // 10: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
+	16, // 11: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
+	11, // 12: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
 	4,  // 13: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
 	6,  // 14: blixard.v1.DiskService.CaptureDisks:input_type -> blixard.v1.CaptureDisksRequest
 	9,  // 15: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
-	12, // 16: blixard.v1.DiskService.ListLeftDisks:input_type -> blixard.v1.ListLeftDisksRequest
-	14, // 17: blixard.v1.DiskService.AttachLeftDisk:input_type -> blixard.v1.AttachLeftDiskRequest
-	15, // 18: blixard.v1.DiskService.DeleteLeftDisk:input_type -> blixard.v1.DeleteLeftDiskRequest
+	12, // 16: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
+	14, // 17: blixard.v1.DiskService.AttachOrphanedDisk:input_type -> blixard.v1.AttachOrphanedDiskRequest
+	15, // 18: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
 	5,  // 19: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
 	7,  // 20: blixard.v1.DiskService.CaptureDisks:output_type -> blixard.v1.CaptureDisksResponse
 	19, // 21: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
-	13, // 22: blixard.v1.DiskService.ListLeftDisks:output_type -> blixard.v1.ListLeftDisksResponse
-	19, // 23: blixard.v1.DiskService.AttachLeftDisk:output_type -> blixard.v1.Volume
-	11, // 24: blixard.v1.DiskService.DeleteLeftDisk:output_type -> blixard.v1.LeftDisk
+	13, // 22: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
+	19, // 23: blixard.v1.DiskService.AttachOrphanedDisk:output_type -> blixard.v1.Volume
+	11, // 24: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
 	19, // [19:25] is the sub-list for method output_type
 	13, // [13:19] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name

@@ -2388,7 +2388,7 @@ type DeleteVMRequest struct {
 	DeleteVolumes bool `protobuf:"varint,5,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
 	// As in StopVMRequest.
 	StopGrace *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
-	// The VM's own disks become left-behind disks (DiskService.ListLeftDisks).
+	// The VM's own disks become orphaned disks (DiskService.ListOrphanedDisks).
 	KeepDisks     bool `protobuf:"varint,6,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3430,7 +3430,7 @@ type VMGeneration struct {
 	Build       *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
 	// As VM.effective_spec. Only set for the generation with which the VM was last started.
 	EffectiveSpec *VMSpec `protobuf:"bytes,5,opt,name=effective_spec,json=effectiveSpec,proto3" json:"effective_spec,omitempty"`
-	// As Program.layer. A rollback to a generation with another layer leaves the files of the present one behind.
+	// As Program.layer. A rollback to a generation with another layer hides the files of the present one.
 	Layer         uint64 `protobuf:"varint,6,opt,name=layer,proto3" json:"layer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1095,7 +1095,7 @@ type ListVolumesResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Volumes []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Volumes on hosts that the cluster has no record of. Only on the last page.
-	UnknownVolumes []*UnknownVolume `protobuf:"bytes,4,rep,name=unknown_volumes,json=unknownVolumes,proto3" json:"unknown_volumes,omitempty"`
+	OrphanedVolumes []*OrphanedVolume `protobuf:"bytes,4,rep,name=orphaned_volumes,json=orphanedVolumes,proto3" json:"orphaned_volumes,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// The revision of the first page.
@@ -1141,9 +1141,9 @@ func (x *ListVolumesResponse) GetVolumes() []*Volume {
 	return nil
 }
 
-func (x *ListVolumesResponse) GetUnknownVolumes() []*UnknownVolume {
+func (x *ListVolumesResponse) GetOrphanedVolumes() []*OrphanedVolume {
 	if x != nil {
-		return x.UnknownVolumes
+		return x.OrphanedVolumes
 	}
 	return nil
 }
@@ -1162,9 +1162,9 @@ func (x *ListVolumesResponse) GetRevision() uint64 {
 	return 0
 }
 
-// UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
+// OrphanedVolume is a volume on a host that the cluster has no record of. AttachOrphanedDisk makes a
 // volume of it.
-type UnknownVolume struct {
+type OrphanedVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The name that the volume had on its host; empty: unknown.
@@ -1175,20 +1175,20 @@ type UnknownVolume struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *UnknownVolume) Reset() {
-	*x = UnknownVolume{}
+func (x *OrphanedVolume) Reset() {
+	*x = OrphanedVolume{}
 	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *UnknownVolume) String() string {
+func (x *OrphanedVolume) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*UnknownVolume) ProtoMessage() {}
+func (*OrphanedVolume) ProtoMessage() {}
 
-func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
+func (x *OrphanedVolume) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1200,33 +1200,33 @@ func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use UnknownVolume.ProtoReflect.Descriptor instead.
-func (*UnknownVolume) Descriptor() ([]byte, []int) {
+// Deprecated: Use OrphanedVolume.ProtoReflect.Descriptor instead.
+func (*OrphanedVolume) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *UnknownVolume) GetId() string {
+func (x *OrphanedVolume) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *UnknownVolume) GetName() string {
+func (x *OrphanedVolume) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *UnknownVolume) GetNode() string {
+func (x *OrphanedVolume) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *UnknownVolume) GetSizeBytes() uint64 {
+func (x *OrphanedVolume) GetSizeBytes() uint64 {
 	if x != nil {
 		return x.SizeBytes
 	}
@@ -1738,13 +1738,13 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xce\x01\n" +
 	"\x13ListVolumesResponse\x12,\n" +
-	"\avolumes\x18\x01 \x03(\v2\x12.blixard.v1.VolumeR\avolumes\x12B\n" +
-	"\x0funknown_volumes\x18\x04 \x03(\v2\x19.blixard.v1.UnknownVolumeR\x0eunknownVolumes\x12&\n" +
+	"\avolumes\x18\x01 \x03(\v2\x12.blixard.v1.VolumeR\avolumes\x12E\n" +
+	"\x10orphaned_volumes\x18\x04 \x03(\v2\x1a.blixard.v1.OrphanedVolumeR\x0forphanedVolumes\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"f\n" +
-	"\rUnknownVolume\x12\x0e\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"g\n" +
+	"\x0eOrphanedVolume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x1d\n" +
@@ -1864,7 +1864,7 @@ var file_blixard_v1_volume_proto_goTypes = []any{
 	(*GetVolumeRequest)(nil),      // 12: blixard.v1.GetVolumeRequest
 	(*ListVolumesRequest)(nil),    // 13: blixard.v1.ListVolumesRequest
 	(*ListVolumesResponse)(nil),   // 14: blixard.v1.ListVolumesResponse
-	(*UnknownVolume)(nil),         // 15: blixard.v1.UnknownVolume
+	(*OrphanedVolume)(nil),        // 15: blixard.v1.OrphanedVolume
 	(*UpdateVolumeRequest)(nil),   // 16: blixard.v1.UpdateVolumeRequest
 	(*RecoverVolumeRequest)(nil),  // 17: blixard.v1.RecoverVolumeRequest
 	(*VerifyVolumeRequest)(nil),   // 18: blixard.v1.VerifyVolumeRequest
@@ -1899,7 +1899,7 @@ var file_blixard_v1_volume_proto_depIdxs = []int32{
 	5,  // 16: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
 	25, // 17: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
 	4,  // 18: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
-	15, // 19: blixard.v1.ListVolumesResponse.unknown_volumes:type_name -> blixard.v1.UnknownVolume
+	15, // 19: blixard.v1.ListVolumesResponse.orphaned_volumes:type_name -> blixard.v1.OrphanedVolume
 	5,  // 20: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
 	26, // 21: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
 	27, // 22: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry

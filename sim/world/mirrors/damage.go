@@ -154,12 +154,12 @@ func (d Disk) noticeLater() {
 	if daemon := d.file.machine.Daemon; daemon != nil {
 		daemon.ScheduleReconcile(chance.Uniform(d.file.rand, time.Millisecond, inventoryInterval))
 	}
-	d.file.watchForLeftover()
+	d.file.watchForOrphan()
 }
 
-// watchForLeftover lets a user delete a damaged file, if it is a left-behind disk after the faults have ended. Its host gets no
+// watchForOrphan lets a user delete a damaged file, if it is an orphaned disk after the faults have ended. Its host gets no
 // new copy before that, so a VM with other data there would wait (docs/spec/copies.md).
-func (f *file) watchForLeftover() {
+func (f *file) watchForOrphan() {
 	if f.isWatched || f.isRemoved() {
 		return
 	}
@@ -167,19 +167,19 @@ func (f *file) watchForLeftover() {
 	f.isWatched = true
 	f.w.RunLater(int64(10*time.Second), func() {
 		f.isWatched = false
-		if f.w.Phase == world.Healed && f.isLeftBehind() {
+		if f.w.Phase == world.Healed && f.isOrphaned() {
 			Disk{f}.trace("is deleted by a user")
 			f.w.CountEvent("DamagedCopyDeleted")
 			delete(f.machine.Volumes, f.volume.UID)
 			f.machine.Daemon.ReportVolumes()
 			f.Follow(f.machine)
 		}
-		f.watchForLeftover()
+		f.watchForOrphan()
 	})
 }
 
-// isLeftBehind reports whether 'disk list --left' shows the file, and its volume has a writer or is deleted.
-func (f *file) isLeftBehind() bool {
+// isOrphaned reports whether 'disk list --orphaned' shows the file, and its volume has a writer or is deleted.
+func (f *file) isOrphaned() bool {
 	m, v := f.machine, f.volume
 	if f.isRemoved() || m.Daemon == nil || m.OpenedBy(v.UID, "", false) != "" {
 		return false
@@ -239,7 +239,7 @@ func (k *keeper) CloneFiles(original, clone *world.Machine) {
 
 		twin := k.addFile(clone, clone.Volumes[f.volume.UID])
 		twin.volume.Blocks = f.volume.Blocks.CloneTo(twin)
-		twin.watchForLeftover()
+		twin.watchForOrphan()
 		k.w.CountEvent("CopyCloned")
 		world.Emit(k.w, Cloned{Original: Disk{f}, Clone: Disk{twin}})
 	}

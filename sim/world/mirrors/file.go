@@ -42,7 +42,7 @@ type file struct {
 	reporting  bool
 
 	isHostile, isLying bool // see Disk.SetHostile
-	isWatched          bool // see watchForLeftover
+	isWatched          bool // see watchForOrphan
 }
 
 func (f *file) isRemoved() bool { return f.machine.Volumes[f.volume.UID] != f.volume }

@@ -46,7 +46,7 @@ func (d *Driver) writeHostKeyDisk(ctx context.Context, p driver.Dir, uid string)
 	return errors.Join(err, f.Close())
 }
 
-// removeHostKeyDisk keeps the key out of the left-behind files.
+// removeHostKeyDisk keeps the key out of the orphaned files.
 func removeHostKeyDisk(p driver.Dir) error {
 	return os.RemoveAll(filepath.Join(p.WorkDir(), nix.HostKeyImage))
 }

@@ -65,7 +65,7 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 		return err
 	}
 	if uint64(end) > 2*size+maxEntry {
-		return diskError(errors.New("the saved regions have twice the size of the volume; 'blixard disk list --left' shows what to delete"))
+		return diskError(errors.New("the saved regions have twice the size of the volume; 'blixard disk list --orphaned' shows what to delete"))
 	}
 
 	if _, err := f.saved.WriteAt(entry, end); err != nil {

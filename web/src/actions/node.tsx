@@ -42,7 +42,7 @@ const drain = (node: Node) =>
         .filter((vm) => hostOf(vm) === node.name && leavesDisks(vm))
         .map((vm) => vm.name)
         .join(", ");
-      return names && `These VMs leave the data on their disks behind, unless they move while running: ${names}.`;
+      return names && `The disks of these VMs are orphaned, unless the VMs move while running: ${names}.`;
     },
     preview: ({ stop }) => <DrainPlan name={node.name} stopLocal={!!stop} />,
     command: ({ stop }) => ["node", "drain", node.name, ...flag("--stop-local", !!stop)],

@@ -70,7 +70,7 @@ const move = (vm: VM) =>
     role: Role.OPERATOR,
     effect: "The VM moves to another host while it runs, unless you stop it for the move.",
     risk: ({ offline }) =>
-      offline && leavesDisks(vm) ? "The VM starts with new disks. The data on its old disks are left behind." : "",
+      offline && leavesDisks(vm) ? "The VM starts with new disks. Its old disks are orphaned." : "",
     fields: {
       to: {
         label: "Target",
@@ -144,7 +144,7 @@ export const rollBack = (vm: VM, generation: number, changesLayer: boolean) =>
     effect: "The earlier spec takes effect at the next start.",
     risk: () =>
       changesLayer
-        ? "That generation does not use the current writable layer. The files in this layer are left behind."
+        ? "That generation does not use the current writable layer. The files in this layer will not be visible."
         : "",
     fields: { restart: restartField },
     command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--restart", !!restart)],

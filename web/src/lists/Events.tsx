@@ -28,7 +28,7 @@ export function Events() {
 
 function toneOf({ type }: Event): Tone {
   if (/Fail|Lost|Fenced|Unhealthy|Crash|Missing|GivenUp/.test(type)) return "bad";
-  if (/Suspect|Unreachable|Absent|Unschedulable|Dropped|Not[A-Z]|Disks(Left|Replaced)|HostCloned/.test(type))
+  if (/Suspect|Unreachable|Absent|Unschedulable|Dropped|Not[A-Z]|Disks(Orphaned|Replaced)|HostCloned/.test(type))
     return "warn";
   return /Running|Started|Healthy|Ready|Found|Heard|Recovered|Resumed|Migrated|CopyAdded/.test(type) ? "good" : "idle";
 }

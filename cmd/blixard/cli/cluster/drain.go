@@ -260,7 +260,7 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 	for _, c := range n.GetStatus().GetDrain().GetCopies() {
 		if !c.Moving {
 			notes = append(notes, fmt.Sprintf("  the copy of %s stays until another host has replaced it; "+
-				"that host needs space, and no left-behind disk of the volume (blixard disk list --left)", c.Volume))
+				"that host needs space, and no orphaned disk of the volume (blixard disk list --orphaned)", c.Volume))
 		}
 	}
 	return notes

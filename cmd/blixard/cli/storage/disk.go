@@ -15,17 +15,17 @@ import (
 
 // DiskCmd is 'blixard disk'.
 type DiskCmd struct {
-	List   diskListCmd   `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, or left-behind disks."`
-	Attach diskAttachCmd `cmd:"" help:"Turn a left-behind disk into a volume on the same host."`
-	Delete diskDeleteCmd `cmd:"" aliases:"rm" help:"Delete left-behind disks and their content."`
+	List   diskListCmd   `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, or orphaned disks."`
+	Attach diskAttachCmd `cmd:"" help:"Turn an orphaned disk into a volume on the same host."`
+	Delete diskDeleteCmd `cmd:"" aliases:"rm" help:"Delete orphaned disks and their content."`
 }
 
 type diskListCmd struct {
-	Left bool `help:"List the disks that no VM uses and no user has deleted."`
+	Orphaned bool `help:"List the disks that no VM uses and no user has deleted."`
 }
 
 func (c *diskListCmd) Run(s *session.Session) error {
-	if !c.Left {
+	if !c.Orphaned {
 		all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
 			return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
 		})
@@ -34,11 +34,11 @@ func (c *diskListCmd) Run(s *session.Session) error {
 		}
 		return s.Print(all, diskTable(all.GetVms()))
 	}
-	r, err := s.API.Disk.ListLeftDisks(s.Context(), &blixardv1.ListLeftDisksRequest{})
+	r, err := s.API.Disk.ListOrphanedDisks(s.Context(), &blixardv1.ListOrphanedDisksRequest{})
 	if err != nil {
 		return err
 	}
-	if err := s.Print(r, leftoverTable(r.GetDisks()...)); err != nil {
+	if err := s.Print(r, orphanTable(r.GetDisks()...)); err != nil {
 		return err
 	}
 	if unreachable := r.GetUnreachableNodes(); len(unreachable) > 0 {
@@ -71,12 +71,12 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 	return t
 }
 
-func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
+func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
 	t := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, d := range list {
 		name := d.GetNode() + "/" + d.GetId()
 		t.AddRow(name,
-			name, cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()),
+			name, cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetOrphanTime()),
 			d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
 		)
@@ -84,8 +84,8 @@ func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
 	return t
 }
 
-// splitLeftDisk divides HOST/ID. The server refuses a name without a host.
-func splitLeftDisk(name string) (node, id string) {
+// splitOrphanedDisk divides HOST/ID. The server refuses a name without a host.
+func splitOrphanedDisk(name string) (node, id string) {
 	if node, id, ok := strings.Cut(name, "/"); ok {
 		return node, id
 	}
@@ -93,14 +93,14 @@ func splitLeftDisk(name string) (node, id string) {
 }
 
 type diskAttachCmd struct {
-	Name   string `arg:"" help:"The disk as HOST/ID, which 'disk list --left' shows."`
+	Name   string `arg:"" help:"The disk as HOST/ID, which 'disk list --orphaned' shows."`
 	Volume string `arg:"" help:"Name of the new volume."`
 }
 
 func (c *diskAttachCmd) Run(s *session.Session) error {
-	node, disk := splitLeftDisk(c.Name)
+	node, disk := splitOrphanedDisk(c.Name)
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node})
+		r, err := s.API.Disk.AttachOrphanedDisk(s.Context(), &blixardv1.AttachOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node})
 		if err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (c *diskAttachCmd) Run(s *session.Session) error {
 }
 
 type diskDeleteCmd struct {
-	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --left' shows."`
+	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --orphaned' shows."`
 }
 
 func (c *diskDeleteCmd) Run(s *session.Session) error {
@@ -118,10 +118,10 @@ func (c *diskDeleteCmd) Run(s *session.Session) error {
 	}
 	var deleted []output.Result
 	err := s.ChangeEach(c.Names, func(name string) error {
-		node, id := splitLeftDisk(name)
-		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id, Node: node})
+		node, id := splitOrphanedDisk(name)
+		r, err := s.API.Disk.DeleteOrphanedDisk(s.Context(), &blixardv1.DeleteOrphanedDiskRequest{Id: id, Node: node})
 		if err == nil {
-			deleted = append(deleted, output.Result{Message: r, Table: leftoverTable(r)})
+			deleted = append(deleted, output.Result{Message: r, Table: orphanTable(r)})
 		}
 		return err
 	})

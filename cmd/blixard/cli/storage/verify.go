@@ -166,7 +166,7 @@ func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Repli
 
 	table := volumeDetails(v)
 	if hosts := c.overwrittenHosts(before); len(hosts) > 0 {
-		table.Notes = append(table.Notes, fmt.Sprintf("Each region that was overwritten is saved on %s: blixard disk list --left", strings.Join(hosts, " and ")))
+		table.Notes = append(table.Notes, fmt.Sprintf("Each region that was overwritten is saved on %s: blixard disk list --orphaned", strings.Join(hosts, " and ")))
 	}
 	return s.Print(v, table)
 }

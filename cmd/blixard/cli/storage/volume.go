@@ -26,7 +26,7 @@ import (
 type VolumeCmd struct {
 	Create  volumeCreateCmd  `cmd:"" names:"" help:"Create a volume, unless it exists."`
 	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
-	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including unknown volumes found on hosts."`
+	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including orphaned volumes found on hosts."`
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
@@ -260,8 +260,8 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 			tab.Notes = append(tab.Notes, vmview.ShortageNote(v.GetName(), r))
 		}
 	}
-	for _, v := range all.GetUnknownVolumes() {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %[1]s/%[2]s NAME' adds it to the cluster, "+
+	for _, v := range all.GetOrphanedVolumes() {
+		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an orphaned volume: %s, named %s, %s. 'blixard disk attach %[1]s/%[2]s NAME' adds it to the cluster, "+
 			"and 'blixard disk delete %[1]s/%[2]s' deletes it",
 			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes())))
 	}

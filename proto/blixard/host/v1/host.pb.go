@@ -606,26 +606,26 @@ func (x *WriteDiskResponse) GetImage() *v1.SnapshotImage {
 	return nil
 }
 
-type ListLeftDisksRequest struct {
+type ListOrphanedDisksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListLeftDisksRequest) Reset() {
-	*x = ListLeftDisksRequest{}
+func (x *ListOrphanedDisksRequest) Reset() {
+	*x = ListOrphanedDisksRequest{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListLeftDisksRequest) String() string {
+func (x *ListOrphanedDisksRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListLeftDisksRequest) ProtoMessage() {}
+func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
-func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
+func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -637,32 +637,32 @@ func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListLeftDisksRequest.ProtoReflect.Descriptor instead.
-func (*ListLeftDisksRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
+func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
-type ListLeftDisksResponse struct {
+type ListOrphanedDisksResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disks         []*v1.LeftDisk         `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks         []*v1.OrphanedDisk     `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListLeftDisksResponse) Reset() {
-	*x = ListLeftDisksResponse{}
+func (x *ListOrphanedDisksResponse) Reset() {
+	*x = ListOrphanedDisksResponse{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListLeftDisksResponse) String() string {
+func (x *ListOrphanedDisksResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListLeftDisksResponse) ProtoMessage() {}
+func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
-func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
+func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -674,19 +674,19 @@ func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListLeftDisksResponse.ProtoReflect.Descriptor instead.
-func (*ListLeftDisksResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
+func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *ListLeftDisksResponse) GetDisks() []*v1.LeftDisk {
+func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
 	if x != nil {
 		return x.Disks
 	}
 	return nil
 }
 
-type AttachLeftDiskRequest struct {
+type AttachOrphanedDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	VolumeUid     string                 `protobuf:"bytes,2,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
@@ -694,20 +694,20 @@ type AttachLeftDiskRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AttachLeftDiskRequest) Reset() {
-	*x = AttachLeftDiskRequest{}
+func (x *AttachOrphanedDiskRequest) Reset() {
+	*x = AttachOrphanedDiskRequest{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AttachLeftDiskRequest) String() string {
+func (x *AttachOrphanedDiskRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AttachLeftDiskRequest) ProtoMessage() {}
+func (*AttachOrphanedDiskRequest) ProtoMessage() {}
 
-func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
+func (x *AttachOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -719,45 +719,45 @@ func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AttachLeftDiskRequest.ProtoReflect.Descriptor instead.
-func (*AttachLeftDiskRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use AttachOrphanedDiskRequest.ProtoReflect.Descriptor instead.
+func (*AttachOrphanedDiskRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *AttachLeftDiskRequest) GetId() string {
+func (x *AttachOrphanedDiskRequest) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *AttachLeftDiskRequest) GetVolumeUid() string {
+func (x *AttachOrphanedDiskRequest) GetVolumeUid() string {
 	if x != nil {
 		return x.VolumeUid
 	}
 	return ""
 }
 
-type AttachLeftDiskResponse struct {
+type AttachOrphanedDiskResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AttachLeftDiskResponse) Reset() {
-	*x = AttachLeftDiskResponse{}
+func (x *AttachOrphanedDiskResponse) Reset() {
+	*x = AttachOrphanedDiskResponse{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AttachLeftDiskResponse) String() string {
+func (x *AttachOrphanedDiskResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AttachLeftDiskResponse) ProtoMessage() {}
+func (*AttachOrphanedDiskResponse) ProtoMessage() {}
 
-func (x *AttachLeftDiskResponse) ProtoReflect() protoreflect.Message {
+func (x *AttachOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -769,32 +769,32 @@ func (x *AttachLeftDiskResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AttachLeftDiskResponse.ProtoReflect.Descriptor instead.
-func (*AttachLeftDiskResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use AttachOrphanedDiskResponse.ProtoReflect.Descriptor instead.
+func (*AttachOrphanedDiskResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
-type DeleteLeftDiskRequest struct {
+type DeleteOrphanedDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DeleteLeftDiskRequest) Reset() {
-	*x = DeleteLeftDiskRequest{}
+func (x *DeleteOrphanedDiskRequest) Reset() {
+	*x = DeleteOrphanedDiskRequest{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DeleteLeftDiskRequest) String() string {
+func (x *DeleteOrphanedDiskRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DeleteLeftDiskRequest) ProtoMessage() {}
+func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
-func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
+func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -806,38 +806,38 @@ func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DeleteLeftDiskRequest.ProtoReflect.Descriptor instead.
-func (*DeleteLeftDiskRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
+func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *DeleteLeftDiskRequest) GetId() string {
+func (x *DeleteOrphanedDiskRequest) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-type DeleteLeftDiskResponse struct {
+type DeleteOrphanedDiskResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DeleteLeftDiskResponse) Reset() {
-	*x = DeleteLeftDiskResponse{}
+func (x *DeleteOrphanedDiskResponse) Reset() {
+	*x = DeleteOrphanedDiskResponse{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DeleteLeftDiskResponse) String() string {
+func (x *DeleteOrphanedDiskResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DeleteLeftDiskResponse) ProtoMessage() {}
+func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
-func (x *DeleteLeftDiskResponse) ProtoReflect() protoreflect.Message {
+func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -849,8 +849,8 @@ func (x *DeleteLeftDiskResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DeleteLeftDiskResponse.ProtoReflect.Descriptor instead.
-func (*DeleteLeftDiskResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
+func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
@@ -1586,18 +1586,18 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x06commit\x18\x03 \x01(\bH\x00R\x06commitB\x06\n" +
 	"\x04part\"H\n" +
 	"\x11WriteDiskResponse\x123\n" +
-	"\x05image\x18\x01 \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\"\x16\n" +
-	"\x14ListLeftDisksRequest\"G\n" +
-	"\x15ListLeftDisksResponse\x12.\n" +
-	"\x05disks\x18\x01 \x03(\v2\x18.blixard.log.v1.LeftDiskR\x05disks\"F\n" +
-	"\x15AttachLeftDiskRequest\x12\x0e\n" +
+	"\x05image\x18\x01 \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\"\x1a\n" +
+	"\x18ListOrphanedDisksRequest\"O\n" +
+	"\x19ListOrphanedDisksResponse\x122\n" +
+	"\x05disks\x18\x01 \x03(\v2\x1c.blixard.log.v1.OrphanedDiskR\x05disks\"J\n" +
+	"\x19AttachOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
-	"volume_uid\x18\x02 \x01(\tR\tvolumeUid\"\x18\n" +
-	"\x16AttachLeftDiskResponse\"'\n" +
-	"\x15DeleteLeftDiskRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x18\n" +
-	"\x16DeleteLeftDiskResponse\"P\n" +
+	"volume_uid\x18\x02 \x01(\tR\tvolumeUid\"\x1c\n" +
+	"\x1aAttachOrphanedDiskResponse\"+\n" +
+	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
+	"\x1aDeleteOrphanedDiskResponse\"P\n" +
 	"\x14ReadDirectoryRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12!\n" +
 	"\fmigration_id\x18\x02 \x01(\x04R\vmigrationId\"-\n" +
@@ -1634,15 +1634,15 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
 	"\asecrets\x18\x01 \x03(\tR\asecrets\"N\n" +
 	"\x12ReadProfileRequest\x128\n" +
-	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\x99\v\n" +
+	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xbd\v\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
-	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12c\n" +
-	"\rListLeftDisks\x12%.blixard.host.v1.ListLeftDisksRequest\x1a&.blixard.host.v1.ListLeftDisksResponse\"\x03\x90\x02\x01\x12a\n" +
-	"\x0eAttachLeftDisk\x12&.blixard.host.v1.AttachLeftDiskRequest\x1a'.blixard.host.v1.AttachLeftDiskResponse\x12a\n" +
-	"\x0eDeleteLeftDisk\x12&.blixard.host.v1.DeleteLeftDiskRequest\x1a'.blixard.host.v1.DeleteLeftDiskResponse\x12P\n" +
+	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12o\n" +
+	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12m\n" +
+	"\x12AttachOrphanedDisk\x12*.blixard.host.v1.AttachOrphanedDiskRequest\x1a+.blixard.host.v1.AttachOrphanedDiskResponse\x12m\n" +
+	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12P\n" +
 	"\rReadDirectory\x12%.blixard.host.v1.ReadDirectoryRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
 	"\fReadArtifact\x12$.blixard.host.v1.ReadArtifactRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
 	"\rWriteArtifact\x12%.blixard.host.v1.WriteArtifactRequest\x1a&.blixard.host.v1.WriteArtifactResponse(\x01\x12L\n" +
@@ -1668,44 +1668,44 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 
 var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_blixard_host_v1_host_proto_goTypes = []any{
-	(*Chunk)(nil),                     // 0: blixard.host.v1.Chunk
-	(*ReadLogRequest)(nil),            // 1: blixard.host.v1.ReadLogRequest
-	(*Disk)(nil),                      // 2: blixard.host.v1.Disk
-	(*ReadDiskRequest)(nil),           // 3: blixard.host.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),          // 4: blixard.host.v1.ReadDiskResponse
-	(*CaptureDisksRequest)(nil),       // 5: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),      // 6: blixard.host.v1.CaptureDisksResponse
-	(*WriteDiskRequest)(nil),          // 7: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),         // 8: blixard.host.v1.WriteDiskResponse
-	(*ListLeftDisksRequest)(nil),      // 9: blixard.host.v1.ListLeftDisksRequest
-	(*ListLeftDisksResponse)(nil),     // 10: blixard.host.v1.ListLeftDisksResponse
-	(*AttachLeftDiskRequest)(nil),     // 11: blixard.host.v1.AttachLeftDiskRequest
-	(*AttachLeftDiskResponse)(nil),    // 12: blixard.host.v1.AttachLeftDiskResponse
-	(*DeleteLeftDiskRequest)(nil),     // 13: blixard.host.v1.DeleteLeftDiskRequest
-	(*DeleteLeftDiskResponse)(nil),    // 14: blixard.host.v1.DeleteLeftDiskResponse
-	(*ReadDirectoryRequest)(nil),      // 15: blixard.host.v1.ReadDirectoryRequest
-	(*ReadArtifactRequest)(nil),       // 16: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),      // 17: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),     // 18: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),        // 19: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),      // 20: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),     // 21: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),         // 22: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),        // 23: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),        // 24: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),       // 25: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),      // 26: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),     // 27: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),        // 28: blixard.host.v1.ReadProfileRequest
-	(*v1.VolumeData)(nil),             // 29: blixard.log.v1.VolumeData
-	(*v11.DiskMoment)(nil),            // 30: blixard.v1.DiskMoment
-	(*v1.SnapshotImage)(nil),          // 31: blixard.log.v1.SnapshotImage
-	(*v1.LeftDisk)(nil),               // 32: blixard.log.v1.LeftDisk
-	(*v1.Artifact)(nil),               // 33: blixard.log.v1.Artifact
-	(*v1.Flake)(nil),                  // 34: blixard.log.v1.Flake
-	(*v11.VMSelection)(nil),           // 35: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil), // 36: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),    // 37: blixard.v1.ProfileNodeRequest
+	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
+	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
+	(*Disk)(nil),                       // 2: blixard.host.v1.Disk
+	(*ReadDiskRequest)(nil),            // 3: blixard.host.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),           // 4: blixard.host.v1.ReadDiskResponse
+	(*CaptureDisksRequest)(nil),        // 5: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 6: blixard.host.v1.CaptureDisksResponse
+	(*WriteDiskRequest)(nil),           // 7: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),          // 8: blixard.host.v1.WriteDiskResponse
+	(*ListOrphanedDisksRequest)(nil),   // 9: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 10: blixard.host.v1.ListOrphanedDisksResponse
+	(*AttachOrphanedDiskRequest)(nil),  // 11: blixard.host.v1.AttachOrphanedDiskRequest
+	(*AttachOrphanedDiskResponse)(nil), // 12: blixard.host.v1.AttachOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 13: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 14: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ReadDirectoryRequest)(nil),       // 15: blixard.host.v1.ReadDirectoryRequest
+	(*ReadArtifactRequest)(nil),        // 16: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 17: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 18: blixard.host.v1.WriteArtifactResponse
+	(*ReadClosureRequest)(nil),         // 19: blixard.host.v1.ReadClosureRequest
+	(*EvaluateFlakeRequest)(nil),       // 20: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 21: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 22: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 23: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 24: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 25: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 26: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 27: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 28: blixard.host.v1.ReadProfileRequest
+	(*v1.VolumeData)(nil),              // 29: blixard.log.v1.VolumeData
+	(*v11.DiskMoment)(nil),             // 30: blixard.v1.DiskMoment
+	(*v1.SnapshotImage)(nil),           // 31: blixard.log.v1.SnapshotImage
+	(*v1.OrphanedDisk)(nil),            // 32: blixard.log.v1.OrphanedDisk
+	(*v1.Artifact)(nil),                // 33: blixard.log.v1.Artifact
+	(*v1.Flake)(nil),                   // 34: blixard.log.v1.Flake
+	(*v11.VMSelection)(nil),            // 35: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil),  // 36: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 37: blixard.v1.ProfileNodeRequest
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
@@ -1715,7 +1715,7 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 4: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
 	29, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
 	31, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
-	32, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
+	32, // 7: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
 	33, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
 	34, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
 	35, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
@@ -1725,9 +1725,9 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 14: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
 	5,  // 15: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
 	7,  // 16: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	9,  // 17: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
-	11, // 18: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
-	13, // 19: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
+	9,  // 17: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	11, // 18: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
+	13, // 19: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
 	15, // 20: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
 	16, // 21: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
 	17, // 22: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
@@ -1741,9 +1741,9 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	4,  // 30: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
 	6,  // 31: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
 	8,  // 32: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	10, // 33: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
-	12, // 34: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
-	14, // 35: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
+	10, // 33: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	12, // 34: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
+	14, // 35: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
 	0,  // 36: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
 	0,  // 37: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
 	18, // 38: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse

@@ -22,8 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// LeftDisk is data that no VM uses and that no user has deleted.
-type LeftDisk struct {
+// OrphanedDisk is data that no VM uses and that no user has deleted.
+type OrphanedDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Name of the host that has it.
@@ -34,8 +34,8 @@ type LeftDisk struct {
 	// VMDisk.name, or the name of a volume.
 	Disk string `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Why the host has kept it. One sentence, for people.
-	Reason   string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	LeftTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=left_time,json=leftTime,proto3" json:"left_time,omitempty"`
+	Reason     string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	OrphanTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=orphan_time,json=orphanTime,proto3" json:"orphan_time,omitempty"`
 	// Space that it uses on its host.
 	SizeBytes uint64 `protobuf:"varint,8,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Unset: the data is a directory or a snapshot, and cannot become a volume.
@@ -48,20 +48,20 @@ type LeftDisk struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *LeftDisk) Reset() {
-	*x = LeftDisk{}
+func (x *OrphanedDisk) Reset() {
+	*x = OrphanedDisk{}
 	mi := &file_blixard_log_v1_disk_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *LeftDisk) String() string {
+func (x *OrphanedDisk) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*LeftDisk) ProtoMessage() {}
+func (*OrphanedDisk) ProtoMessage() {}
 
-func (x *LeftDisk) ProtoReflect() protoreflect.Message {
+func (x *OrphanedDisk) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_disk_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -73,82 +73,82 @@ func (x *LeftDisk) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use LeftDisk.ProtoReflect.Descriptor instead.
-func (*LeftDisk) Descriptor() ([]byte, []int) {
+// Deprecated: Use OrphanedDisk.ProtoReflect.Descriptor instead.
+func (*OrphanedDisk) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *LeftDisk) GetId() string {
+func (x *OrphanedDisk) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetNode() string {
+func (x *OrphanedDisk) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetVm() string {
+func (x *OrphanedDisk) GetVm() string {
 	if x != nil {
 		return x.Vm
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetVmUid() string {
+func (x *OrphanedDisk) GetVmUid() string {
 	if x != nil {
 		return x.VmUid
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetDisk() string {
+func (x *OrphanedDisk) GetDisk() string {
 	if x != nil {
 		return x.Disk
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetReason() string {
+func (x *OrphanedDisk) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *LeftDisk) GetLeftTime() *timestamppb.Timestamp {
+func (x *OrphanedDisk) GetOrphanTime() *timestamppb.Timestamp {
 	if x != nil {
-		return x.LeftTime
+		return x.OrphanTime
 	}
 	return nil
 }
 
-func (x *LeftDisk) GetSizeBytes() uint64 {
+func (x *OrphanedDisk) GetSizeBytes() uint64 {
 	if x != nil {
 		return x.SizeBytes
 	}
 	return 0
 }
 
-func (x *LeftDisk) GetFormat() VolumeFormat {
+func (x *OrphanedDisk) GetFormat() VolumeFormat {
 	if x != nil {
 		return x.Format
 	}
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
-func (x *LeftDisk) GetSizeMib() uint64 {
+func (x *OrphanedDisk) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
 	}
 	return 0
 }
 
-func (x *LeftDisk) GetPath() string {
+func (x *OrphanedDisk) GetPath() string {
 	if x != nil {
 		return x.Path
 	}
@@ -159,15 +159,16 @@ var File_blixard_log_v1_disk_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbe\x02\n" +
-	"\bLeftDisk\x12\x0e\n" +
+	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
+	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02vm\x18\x03 \x01(\tR\x02vm\x12\x15\n" +
 	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04disk\x18\x05 \x01(\tR\x04disk\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x127\n" +
-	"\tleft_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bleftTime\x12\x1d\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12;\n" +
+	"\vorphan_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"orphanTime\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\b \x01(\x04R\tsizeBytes\x124\n" +
 	"\x06format\x18\t \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
@@ -189,13 +190,13 @@ func file_blixard_log_v1_disk_proto_rawDescGZIP() []byte {
 
 var file_blixard_log_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_blixard_log_v1_disk_proto_goTypes = []any{
-	(*LeftDisk)(nil),              // 0: blixard.log.v1.LeftDisk
+	(*OrphanedDisk)(nil),          // 0: blixard.log.v1.OrphanedDisk
 	(*timestamppb.Timestamp)(nil), // 1: google.protobuf.Timestamp
 	(VolumeFormat)(0),             // 2: blixard.log.v1.VolumeFormat
 }
 var file_blixard_log_v1_disk_proto_depIdxs = []int32{
-	1, // 0: blixard.log.v1.LeftDisk.left_time:type_name -> google.protobuf.Timestamp
-	2, // 1: blixard.log.v1.LeftDisk.format:type_name -> blixard.log.v1.VolumeFormat
+	1, // 0: blixard.log.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
+	2, // 1: blixard.log.v1.OrphanedDisk.format:type_name -> blixard.log.v1.VolumeFormat
 	2, // [2:2] is the sub-list for method output_type
 	2, // [2:2] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name

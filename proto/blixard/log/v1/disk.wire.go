@@ -7,9 +7,9 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_disk_proto_rawDesc)-491) + uint(491-len(file_blixard_log_v1_disk_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_disk_proto_rawDesc)-499) + uint(499-len(file_blixard_log_v1_disk_proto_rawDesc))
 
-func (x *LeftDisk) sizeWire() (n int) {
+func (x *OrphanedDisk) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -31,8 +31,8 @@ func (x *LeftDisk) sizeWire() (n int) {
 	if len(x.Reason) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Reason))
 	}
-	if x.LeftTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.LeftTime))
+	if x.OrphanTime != nil {
+		n += 1 + protowire.SizeBytes(sizeTimestamp(x.OrphanTime))
 	}
 	if x.SizeBytes != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.SizeBytes))
@@ -50,7 +50,7 @@ func (x *LeftDisk) sizeWire() (n int) {
 }
 
 // writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *LeftDisk) writeWire(b []byte, i int) int {
+func (x *OrphanedDisk) writeWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
@@ -71,10 +71,10 @@ func (x *LeftDisk) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, uint64(x.SizeBytes))
 		i = putVarint(b, i, 64)
 	}
-	if x.LeftTime != nil {
+	if x.OrphanTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.LeftTime)
+			i = writeTimestamp(b, i, x.OrphanTime)
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 58)
@@ -106,7 +106,7 @@ func (x *LeftDisk) writeWire(b []byte, i int) int {
 	return i
 }
 
-func (x *LeftDisk) readWire(r reader) {
+func (x *OrphanedDisk) readWire(r reader) {
 	for len(r.b) > 0 {
 		switch r.varint() {
 		case 10:
@@ -122,8 +122,8 @@ func (x *LeftDisk) readWire(r reader) {
 		case 50:
 			x.Reason = r.string()
 		case 58:
-			r.require(x.LeftTime == nil)
-			x.LeftTime = r.timestamp()
+			r.require(x.OrphanTime == nil)
+			x.OrphanTime = r.timestamp()
 		case 64:
 			x.SizeBytes = uint64(r.varint())
 		case 72:
@@ -138,18 +138,18 @@ func (x *LeftDisk) readWire(r reader) {
 	}
 }
 
-func (x *LeftDisk) shallow() *LeftDisk {
+func (x *OrphanedDisk) shallow() *OrphanedDisk {
 	if x == nil {
 		return nil
 	}
-	return &LeftDisk{
+	return &OrphanedDisk{
 		Id:            x.Id,
 		Node:          x.Node,
 		Vm:            x.Vm,
 		VmUid:         x.VmUid,
 		Disk:          x.Disk,
 		Reason:        x.Reason,
-		LeftTime:      x.LeftTime,
+		OrphanTime:    x.OrphanTime,
 		SizeBytes:     x.SizeBytes,
 		Format:        x.Format,
 		SizeMib:       x.SizeMib,
@@ -158,15 +158,15 @@ func (x *LeftDisk) shallow() *LeftDisk {
 	}
 }
 
-func (x *LeftDisk) clone() *LeftDisk {
+func (x *OrphanedDisk) clone() *OrphanedDisk {
 	if x = x.shallow(); x == nil {
 		return nil
 	}
-	x.LeftTime = cloneTimestamp(x.LeftTime)
+	x.OrphanTime = cloneTimestamp(x.OrphanTime)
 	return x
 }
 
-func (x *LeftDisk) equal(y *LeftDisk) bool {
+func (x *OrphanedDisk) equal(y *OrphanedDisk) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -176,7 +176,7 @@ func (x *LeftDisk) equal(y *LeftDisk) bool {
 		x.VmUid == y.VmUid &&
 		x.Disk == y.Disk &&
 		x.Reason == y.Reason &&
-		equalTimestamp(x.LeftTime, y.LeftTime) &&
+		equalTimestamp(x.OrphanTime, y.OrphanTime) &&
 		x.SizeBytes == y.SizeBytes &&
 		x.Format == y.Format &&
 		x.SizeMib == y.SizeMib &&

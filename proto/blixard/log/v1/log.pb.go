@@ -2392,7 +2392,7 @@ type FoundOp struct {
 	Found   []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
 	Volumes []*VolumeReport        `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// As in Sync.
-	LeftBehind    []*FoundVM `protobuf:"bytes,4,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
+	Orphaned      []*FoundVM `protobuf:"bytes,4,rep,name=orphaned,proto3" json:"orphaned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2448,9 +2448,9 @@ func (x *FoundOp) GetVolumes() []*VolumeReport {
 	return nil
 }
 
-func (x *FoundOp) GetLeftBehind() []*FoundVM {
+func (x *FoundOp) GetOrphaned() []*FoundVM {
 	if x != nil {
-		return x.LeftBehind
+		return x.Orphaned
 	}
 	return nil
 }
@@ -2659,7 +2659,7 @@ type DeleteVMOp struct {
 	Volumes bool                   `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
 	// See PowerOrder.
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
-	// The own disks of the VM become left-behind disks.
+	// The own disks of the VM become orphaned disks.
 	KeepDisks     bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7447,13 +7447,12 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bSettleOp\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\n" +
 	"\twaited_ns\x18\x02 \x01(\x03R\bwaitedNs\x12\x1c\n" +
-	"\taccounted\x18\x03 \x01(\bR\taccounted\"\xc3\x01\n" +
+	"\taccounted\x18\x03 \x01(\bR\taccounted\"\xbe\x01\n" +
 	"\aFoundOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12-\n" +
 	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x126\n" +
-	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\x128\n" +
-	"\vleft_behind\x18\x04 \x03(\v2\x17.blixard.log.v1.FoundVMR\n" +
-	"leftBehind\"\xca\x01\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\x123\n" +
+	"\borphaned\x18\x04 \x03(\v2\x17.blixard.log.v1.FoundVMR\borphaned\"\xca\x01\n" +
 	"\aFoundVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
@@ -8104,7 +8103,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	48,  // 83: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 84: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
 	100, // 85: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	17,  // 86: blixard.log.v1.FoundOp.left_behind:type_name -> blixard.log.v1.FoundVM
+	17,  // 86: blixard.log.v1.FoundOp.orphaned:type_name -> blixard.log.v1.FoundVM
 	101, // 87: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
 	48,  // 88: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
 	96,  // 89: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings

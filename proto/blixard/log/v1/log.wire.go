@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17876) + uint(17876-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17871) + uint(17871-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2708,7 +2708,7 @@ func (x *FoundOp) sizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
-	for _, v := range x.LeftBehind {
+	for _, v := range x.Orphaned {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
 	return n + len(x.unknownFields)
@@ -2720,10 +2720,10 @@ func (x *FoundOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	for k := len(x.LeftBehind) - 1; k >= 0; k-- {
+	for k := len(x.Orphaned) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.LeftBehind[k].writeWire(b, i)
+			i = x.Orphaned[k].writeWire(b, i)
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 34)
@@ -2761,7 +2761,7 @@ func (x *FoundOp) readWire(r reader) {
 		case 26:
 			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
 		case 34:
-			x.LeftBehind = append(x.LeftBehind, readInto(new(FoundVM), r.nested()))
+			x.Orphaned = append(x.Orphaned, readInto(new(FoundVM), r.nested()))
 		default:
 			r.require(false)
 		}
@@ -2776,7 +2776,7 @@ func (x *FoundOp) shallow() *FoundOp {
 		NodeId:        x.NodeId,
 		Found:         cloneList(x.Found),
 		Volumes:       cloneList(x.Volumes),
-		LeftBehind:    cloneList(x.LeftBehind),
+		Orphaned:      cloneList(x.Orphaned),
 		unknownFields: cloneList(x.unknownFields),
 	}
 }
@@ -2791,8 +2791,8 @@ func (x *FoundOp) clone() *FoundOp {
 	for i, v := range x.Volumes {
 		x.Volumes[i] = v.clone()
 	}
-	for i, v := range x.LeftBehind {
-		x.LeftBehind[i] = v.clone()
+	for i, v := range x.Orphaned {
+		x.Orphaned[i] = v.clone()
 	}
 	return x
 }
@@ -2817,11 +2817,11 @@ func (x *FoundOp) equal(y *FoundOp) bool {
 			return false
 		}
 	}
-	if len(x.LeftBehind) != len(y.LeftBehind) {
+	if len(x.Orphaned) != len(y.Orphaned) {
 		return false
 	}
-	for i, v := range x.LeftBehind {
-		if !(v.equal(y.LeftBehind[i])) {
+	for i, v := range x.Orphaned {
+		if !(v.equal(y.Orphaned[i])) {
 			return false
 		}
 	}

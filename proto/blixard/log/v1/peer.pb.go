@@ -498,8 +498,8 @@ type Sync struct {
 	Found []*FoundVM `protobuf:"bytes,200,rep,name=found,proto3" json:"found,omitempty"`
 	// The host has searched its disk, so found is complete.
 	Searched bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
-	// The left-behind disks at the start of the daemon, with only uid and disks. Set until the host has an epoch.
-	LeftBehind []*FoundVM `protobuf:"bytes,202,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
+	// The orphaned disks at the start of the daemon, with only uid and disks. Set until the host has an epoch.
+	Orphaned []*FoundVM `protobuf:"bytes,202,rep,name=orphaned,proto3" json:"orphaned,omitempty"`
 	// Set while the host shuts down.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// Sent with facts, once it is known.
@@ -683,9 +683,9 @@ func (x *Sync) GetSearched() bool {
 	return false
 }
 
-func (x *Sync) GetLeftBehind() []*FoundVM {
+func (x *Sync) GetOrphaned() []*FoundVM {
 	if x != nil {
-		return x.LeftBehind
+		return x.Orphaned
 	}
 	return nil
 }
@@ -778,7 +778,7 @@ func (x *AliveVM) GetIncarnation() *Incarnation {
 }
 
 // Disposal lists the files of a VM that its host may delete when it removes the VM. The host keeps
-// all other data as left-behind files.
+// all other data as orphaned files.
 type Disposal struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Uid         string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -1328,7 +1328,7 @@ type Assignment struct {
 	// after an assignment without this field.
 	Migration *MigrationOrder `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
 	// The VM's own disks. A file of the same name with another uid is not the VM's disk: the
-	// host moves it to the place for left-behind files.
+	// host moves it to the place for orphaned files.
 	Disks []*DiskOrder `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
 	// With remove: what may be deleted; unset: the host ends the VM and keeps its files for now.
 	Disposal *Disposal `protobuf:"bytes,201,opt,name=disposal,proto3" json:"disposal,omitempty"`
@@ -1998,7 +1998,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xb8\b\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xb3\b\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2020,9 +2020,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x11snapshots_missing\x18\x8e\x01 \x03(\tR\x10snapshotsMissing\x12.\n" +
 	"\x05alive\x18\xd2\x01 \x03(\v2\x17.blixard.log.v1.AliveVMR\x05alive\x12.\n" +
 	"\x05found\x18\xc8\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x12\x1b\n" +
-	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x129\n" +
-	"\vleft_behind\x18\xca\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\n" +
-	"leftBehind\x125\n" +
+	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x124\n" +
+	"\borphaned\x18\xca\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\borphaned\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
@@ -2225,7 +2224,7 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	19, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
 	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
 	20, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	20, // 12: blixard.log.v1.Sync.left_behind:type_name -> blixard.log.v1.FoundVM
+	20, // 12: blixard.log.v1.Sync.orphaned:type_name -> blixard.log.v1.FoundVM
 	21, // 13: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
 	22, // 14: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
 	23, // 15: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor

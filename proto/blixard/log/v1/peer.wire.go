@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6188) + uint(6188-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6183) + uint(6183-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -582,7 +582,7 @@ func (x *Sync) sizeWire() (n int) {
 	if x.Searched {
 		n += 2 + 1
 	}
-	for _, v := range x.LeftBehind {
+	for _, v := range x.Orphaned {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
 	for _, v := range x.Alive {
@@ -616,10 +616,10 @@ func (x *Sync) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 1682)
 	}
-	for k := len(x.LeftBehind) - 1; k >= 0; k-- {
+	for k := len(x.Orphaned) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.LeftBehind[k].writeWire(b, i)
+			i = x.Orphaned[k].writeWire(b, i)
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1618)
@@ -793,7 +793,7 @@ func (x *Sync) readWire(r reader) {
 		case 1608:
 			x.Searched = r.varint() != 0
 		case 1618:
-			x.LeftBehind = append(x.LeftBehind, readInto(new(FoundVM), r.nested()))
+			x.Orphaned = append(x.Orphaned, readInto(new(FoundVM), r.nested()))
 		case 3442:
 			r.require(x.Shutdown == nil)
 			x.Shutdown = readInto(new(Shutdown), r.nested())
@@ -841,7 +841,7 @@ func (x *Sync) shallow() *Sync {
 		SnapshotsMissing: cloneList(x.SnapshotsMissing),
 		Found:            cloneList(x.Found),
 		Searched:         x.Searched,
-		LeftBehind:       cloneList(x.LeftBehind),
+		Orphaned:         cloneList(x.Orphaned),
 		Alive:            cloneList(x.Alive),
 		Shutdown:         x.Shutdown,
 		unknownFields:    cloneList(x.unknownFields),
@@ -865,8 +865,8 @@ func (x *Sync) clone() *Sync {
 	for i, v := range x.Found {
 		x.Found[i] = v.clone()
 	}
-	for i, v := range x.LeftBehind {
-		x.LeftBehind[i] = v.clone()
+	for i, v := range x.Orphaned {
+		x.Orphaned[i] = v.clone()
 	}
 	for i, v := range x.Alive {
 		x.Alive[i] = v.clone()
@@ -919,11 +919,11 @@ func (x *Sync) equal(y *Sync) bool {
 			return false
 		}
 	}
-	if len(x.LeftBehind) != len(y.LeftBehind) {
+	if len(x.Orphaned) != len(y.Orphaned) {
 		return false
 	}
-	for i, v := range x.LeftBehind {
-		if !(v.equal(y.LeftBehind[i])) {
+	for i, v := range x.Orphaned {
+		if !(v.equal(y.Orphaned[i])) {
 			return false
 		}
 	}

@@ -400,7 +400,7 @@ func (x *ClusterVolume) GetChangeRevision() uint64 {
 }
 
 // VolumeCopy is a copy of a volume on another host: a mirror, or a copy that arrives with a live
-// migration or was left behind by one. The space stays reserved until the host reports the removal.
+// migration or remains on the source of one. The space stays reserved until the host reports the removal.
 type VolumeCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

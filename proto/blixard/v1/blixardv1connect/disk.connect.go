@@ -40,15 +40,15 @@ const (
 	DiskServiceCaptureDisksProcedure = "/blixard.v1.DiskService/CaptureDisks"
 	// DiskServiceWriteVolumeProcedure is the fully-qualified name of the DiskService's WriteVolume RPC.
 	DiskServiceWriteVolumeProcedure = "/blixard.v1.DiskService/WriteVolume"
-	// DiskServiceListLeftDisksProcedure is the fully-qualified name of the DiskService's ListLeftDisks
-	// RPC.
-	DiskServiceListLeftDisksProcedure = "/blixard.v1.DiskService/ListLeftDisks"
-	// DiskServiceAttachLeftDiskProcedure is the fully-qualified name of the DiskService's
-	// AttachLeftDisk RPC.
-	DiskServiceAttachLeftDiskProcedure = "/blixard.v1.DiskService/AttachLeftDisk"
-	// DiskServiceDeleteLeftDiskProcedure is the fully-qualified name of the DiskService's
-	// DeleteLeftDisk RPC.
-	DiskServiceDeleteLeftDiskProcedure = "/blixard.v1.DiskService/DeleteLeftDisk"
+	// DiskServiceListOrphanedDisksProcedure is the fully-qualified name of the DiskService's
+	// ListOrphanedDisks RPC.
+	DiskServiceListOrphanedDisksProcedure = "/blixard.v1.DiskService/ListOrphanedDisks"
+	// DiskServiceAttachOrphanedDiskProcedure is the fully-qualified name of the DiskService's
+	// AttachOrphanedDisk RPC.
+	DiskServiceAttachOrphanedDiskProcedure = "/blixard.v1.DiskService/AttachOrphanedDisk"
+	// DiskServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the DiskService's
+	// DeleteOrphanedDisk RPC.
+	DiskServiceDeleteOrphanedDiskProcedure = "/blixard.v1.DiskService/DeleteOrphanedDisk"
 )
 
 // DiskServiceClient is a client for the blixard.v1.DiskService service.
@@ -62,13 +62,13 @@ type DiskServiceClient interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error)
-	// ListLeftDisks asks every host for its left-behind disks.
-	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
-	// AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
+	// ListOrphanedDisks asks every host for its orphaned disks.
+	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// AttachOrphanedDisk makes a volume of an orphaned disk, on the host that has the disk.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
-	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error)
-	// DeleteLeftDisk deletes a left-behind disk and its content.
-	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error)
+	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.Volume, error)
+	// DeleteOrphanedDisk deletes an orphaned disk and its content.
+	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 }
 
 // NewDiskServiceClient constructs a client for the blixard.v1.DiskService service. By default, it
@@ -100,23 +100,23 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(diskServiceMethods.ByName("WriteVolume")),
 			connect.WithClientOptions(opts...),
 		),
-		listLeftDisks: connect.NewClient[v1.ListLeftDisksRequest, v1.ListLeftDisksResponse](
+		listOrphanedDisks: connect.NewClient[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse](
 			httpClient,
-			baseURL+DiskServiceListLeftDisksProcedure,
-			connect.WithSchema(diskServiceMethods.ByName("ListLeftDisks")),
+			baseURL+DiskServiceListOrphanedDisksProcedure,
+			connect.WithSchema(diskServiceMethods.ByName("ListOrphanedDisks")),
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
-		attachLeftDisk: connect.NewClient[v1.AttachLeftDiskRequest, v1.Volume](
+		attachOrphanedDisk: connect.NewClient[v1.AttachOrphanedDiskRequest, v1.Volume](
 			httpClient,
-			baseURL+DiskServiceAttachLeftDiskProcedure,
-			connect.WithSchema(diskServiceMethods.ByName("AttachLeftDisk")),
+			baseURL+DiskServiceAttachOrphanedDiskProcedure,
+			connect.WithSchema(diskServiceMethods.ByName("AttachOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
-		deleteLeftDisk: connect.NewClient[v1.DeleteLeftDiskRequest, v1.LeftDisk](
+		deleteOrphanedDisk: connect.NewClient[v1.DeleteOrphanedDiskRequest, v1.OrphanedDisk](
 			httpClient,
-			baseURL+DiskServiceDeleteLeftDiskProcedure,
-			connect.WithSchema(diskServiceMethods.ByName("DeleteLeftDisk")),
+			baseURL+DiskServiceDeleteOrphanedDiskProcedure,
+			connect.WithSchema(diskServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
 	}
@@ -124,12 +124,12 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 
 // diskServiceClient implements DiskServiceClient.
 type diskServiceClient struct {
-	readDisk       *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
-	captureDisks   *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
-	writeVolume    *connect.Client[v1.WriteVolumeRequest, v1.Volume]
-	listLeftDisks  *connect.Client[v1.ListLeftDisksRequest, v1.ListLeftDisksResponse]
-	attachLeftDisk *connect.Client[v1.AttachLeftDiskRequest, v1.Volume]
-	deleteLeftDisk *connect.Client[v1.DeleteLeftDiskRequest, v1.LeftDisk]
+	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
+	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
+	writeVolume        *connect.Client[v1.WriteVolumeRequest, v1.Volume]
+	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
+	attachOrphanedDisk *connect.Client[v1.AttachOrphanedDiskRequest, v1.Volume]
+	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.OrphanedDisk]
 }
 
 // ReadDisk calls blixard.v1.DiskService.ReadDisk.
@@ -147,27 +147,27 @@ func (c *diskServiceClient) WriteVolume(ctx context.Context) (*connect.ClientStr
 	return c.writeVolume.CallClientStreamSimple(ctx)
 }
 
-// ListLeftDisks calls blixard.v1.DiskService.ListLeftDisks.
-func (c *diskServiceClient) ListLeftDisks(ctx context.Context, req *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
-	response, err := c.listLeftDisks.CallUnary(ctx, connect.NewRequest(req))
+// ListOrphanedDisks calls blixard.v1.DiskService.ListOrphanedDisks.
+func (c *diskServiceClient) ListOrphanedDisks(ctx context.Context, req *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
+	response, err := c.listOrphanedDisks.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
 	return nil, err
 }
 
-// AttachLeftDisk calls blixard.v1.DiskService.AttachLeftDisk.
-func (c *diskServiceClient) AttachLeftDisk(ctx context.Context, req *v1.AttachLeftDiskRequest) (*v1.Volume, error) {
-	response, err := c.attachLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+// AttachOrphanedDisk calls blixard.v1.DiskService.AttachOrphanedDisk.
+func (c *diskServiceClient) AttachOrphanedDisk(ctx context.Context, req *v1.AttachOrphanedDiskRequest) (*v1.Volume, error) {
+	response, err := c.attachOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
 	return nil, err
 }
 
-// DeleteLeftDisk calls blixard.v1.DiskService.DeleteLeftDisk.
-func (c *diskServiceClient) DeleteLeftDisk(ctx context.Context, req *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error) {
-	response, err := c.deleteLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+// DeleteOrphanedDisk calls blixard.v1.DiskService.DeleteOrphanedDisk.
+func (c *diskServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error) {
+	response, err := c.deleteOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -185,13 +185,13 @@ type DiskServiceHandler interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error)
-	// ListLeftDisks asks every host for its left-behind disks.
-	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
-	// AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
+	// ListOrphanedDisks asks every host for its orphaned disks.
+	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// AttachOrphanedDisk makes a volume of an orphaned disk, on the host that has the disk.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
-	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error)
-	// DeleteLeftDisk deletes a left-behind disk and its content.
-	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error)
+	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.Volume, error)
+	// DeleteOrphanedDisk deletes an orphaned disk and its content.
+	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 }
 
 // NewDiskServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -219,23 +219,23 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(diskServiceMethods.ByName("WriteVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceListLeftDisksHandler := connect.NewUnaryHandlerSimple(
-		DiskServiceListLeftDisksProcedure,
-		svc.ListLeftDisks,
-		connect.WithSchema(diskServiceMethods.ByName("ListLeftDisks")),
+	diskServiceListOrphanedDisksHandler := connect.NewUnaryHandlerSimple(
+		DiskServiceListOrphanedDisksProcedure,
+		svc.ListOrphanedDisks,
+		connect.WithSchema(diskServiceMethods.ByName("ListOrphanedDisks")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceAttachLeftDiskHandler := connect.NewUnaryHandlerSimple(
-		DiskServiceAttachLeftDiskProcedure,
-		svc.AttachLeftDisk,
-		connect.WithSchema(diskServiceMethods.ByName("AttachLeftDisk")),
+	diskServiceAttachOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
+		DiskServiceAttachOrphanedDiskProcedure,
+		svc.AttachOrphanedDisk,
+		connect.WithSchema(diskServiceMethods.ByName("AttachOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceDeleteLeftDiskHandler := connect.NewUnaryHandlerSimple(
-		DiskServiceDeleteLeftDiskProcedure,
-		svc.DeleteLeftDisk,
-		connect.WithSchema(diskServiceMethods.ByName("DeleteLeftDisk")),
+	diskServiceDeleteOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
+		DiskServiceDeleteOrphanedDiskProcedure,
+		svc.DeleteOrphanedDisk,
+		connect.WithSchema(diskServiceMethods.ByName("DeleteOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
 	return "/blixard.v1.DiskService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -246,12 +246,12 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 			diskServiceCaptureDisksHandler.ServeHTTP(w, r)
 		case DiskServiceWriteVolumeProcedure:
 			diskServiceWriteVolumeHandler.ServeHTTP(w, r)
-		case DiskServiceListLeftDisksProcedure:
-			diskServiceListLeftDisksHandler.ServeHTTP(w, r)
-		case DiskServiceAttachLeftDiskProcedure:
-			diskServiceAttachLeftDiskHandler.ServeHTTP(w, r)
-		case DiskServiceDeleteLeftDiskProcedure:
-			diskServiceDeleteLeftDiskHandler.ServeHTTP(w, r)
+		case DiskServiceListOrphanedDisksProcedure:
+			diskServiceListOrphanedDisksHandler.ServeHTTP(w, r)
+		case DiskServiceAttachOrphanedDiskProcedure:
+			diskServiceAttachOrphanedDiskHandler.ServeHTTP(w, r)
+		case DiskServiceDeleteOrphanedDiskProcedure:
+			diskServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -273,14 +273,14 @@ func (UnimplementedDiskServiceHandler) WriteVolume(context.Context, *connect.Cli
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.WriteVolume is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ListLeftDisks is not implemented"))
+func (UnimplementedDiskServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ListOrphanedDisks is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.AttachLeftDisk is not implemented"))
+func (UnimplementedDiskServiceHandler) AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.Volume, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.AttachOrphanedDisk is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.DeleteLeftDisk is not implemented"))
+func (UnimplementedDiskServiceHandler) DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.DeleteOrphanedDisk is not implemented"))
 }

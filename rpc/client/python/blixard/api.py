@@ -888,18 +888,18 @@ class DiskMoment(TypedDict, total=False):
     reason: str
 
 
-class ListLeftDisksRequest(TypedDict, total=False):
+class ListOrphanedDisksRequest(TypedDict, total=False):
     pass
 
 
-class ListLeftDisksResponse(TypedDict, total=False):
-    disks: list[LeftDisk]
+class ListOrphanedDisksResponse(TypedDict, total=False):
+    disks: list[OrphanedDisk]
     # The names of hosts that did not respond.
     unreachableNodes: list[str]
 
 
-class LeftDisk(TypedDict, total=False):
-    """LeftDisk is data that no VM uses and that no user has deleted."""
+class OrphanedDisk(TypedDict, total=False):
+    """OrphanedDisk is data that no VM uses and that no user has deleted."""
     id: str
     # The name of the host that has the data.
     node: str
@@ -910,7 +910,7 @@ class LeftDisk(TypedDict, total=False):
     disk: str
     # Why the host has kept the data: a sentence for people.
     reason: str
-    leaveTime: str
+    orphanTime: str
     # The space that the data uses on its host.
     usedBytes: Int64
     # Unset: the data is a directory or a snapshot, and cannot become a volume.
@@ -921,13 +921,13 @@ class LeftDisk(TypedDict, total=False):
     path: str
 
 
-class AttachLeftDiskRequest(TypedDict, total=False):
+class AttachOrphanedDiskRequest(TypedDict, total=False):
     requestId: str
-    # LeftDisk.id
+    # OrphanedDisk.id
     id: str
     # The name of the new volume.
     volume: str
-    # LeftDisk.node. Required, because the copies of one volume have the same id.
+    # OrphanedDisk.node. Required, because the copies of one volume have the same id.
     node: str
 
 
@@ -1027,10 +1027,10 @@ class VolumeRegion(TypedDict, total=False):
     sizeBytes: Int64
 
 
-class DeleteLeftDiskRequest(TypedDict, total=False):
-    # LeftDisk.id
+class DeleteOrphanedDiskRequest(TypedDict, total=False):
+    # OrphanedDisk.id
     id: str
-    # LeftDisk.node. Required, because the copies of one volume have the same id.
+    # OrphanedDisk.node. Required, because the copies of one volume have the same id.
     node: str
 
 
@@ -2732,7 +2732,7 @@ class DeleteVMRequest(TypedDict, total=False):
     deleteVolumes: bool
     # As in StopVMRequest.
     stopGrace: str
-    # The VM's own disks become left-behind disks (DiskService.ListLeftDisks).
+    # The VM's own disks become orphaned disks (DiskService.ListOrphanedDisks).
     keepDisks: bool
 
 
@@ -2869,7 +2869,7 @@ class VMGeneration(TypedDict, total=False):
     build: VMBuild
     # As VM.effective_spec. Only set for the generation with which the VM was last started.
     effectiveSpec: VMSpec
-    # As Program.layer. A rollback to a generation with another layer leaves the files of the present one behind.
+    # As Program.layer. A rollback to a generation with another layer hides the files of the present one.
     layer: Int64
 
 
@@ -2988,15 +2988,15 @@ class ListVolumesRequest(TypedDict, total=False):
 class ListVolumesResponse(TypedDict, total=False):
     volumes: list[Volume]
     # Volumes on hosts that the cluster has no record of. Only on the last page.
-    unknownVolumes: list[UnknownVolume]
+    orphanedVolumes: list[OrphanedVolume]
     # Empty on the last page.
     nextPageToken: str
     # The revision of the first page.
     revision: Int64
 
 
-class UnknownVolume(TypedDict, total=False):
-    """UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
+class OrphanedVolume(TypedDict, total=False):
+    """OrphanedVolume is a volume on a host that the cluster has no record of. AttachOrphanedDisk makes a
     volume of it."""
     id: str
     # The name that the volume had on its host; empty: unknown.
@@ -3209,18 +3209,18 @@ class Methods:
         responds that has not rejoined."""
         return self.call("ClusterService", "ConfirmClusterOff", request, True)
 
-    def list_left_disks(self, **request: Unpack[ListLeftDisksRequest]) -> ListLeftDisksResponse:
-        """ListLeftDisks asks every host for its left-behind disks."""
-        return self.call("DiskService", "ListLeftDisks", request, False)
+    def list_orphaned_disks(self, **request: Unpack[ListOrphanedDisksRequest]) -> ListOrphanedDisksResponse:
+        """ListOrphanedDisks asks every host for its orphaned disks."""
+        return self.call("DiskService", "ListOrphanedDisks", request, False)
 
-    def attach_left_disk(self, **request: Unpack[AttachLeftDiskRequest]) -> Volume:
-        """AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
+    def attach_orphaned_disk(self, **request: Unpack[AttachOrphanedDiskRequest]) -> Volume:
+        """AttachOrphanedDisk makes a volume of an orphaned disk, on the host that has the disk.
         FAILED_PRECONDITION: the data is a directory or a snapshot."""
-        return self.call("DiskService", "AttachLeftDisk", request, True)
+        return self.call("DiskService", "AttachOrphanedDisk", request, True)
 
-    def delete_left_disk(self, **request: Unpack[DeleteLeftDiskRequest]) -> LeftDisk:
-        """DeleteLeftDisk deletes a left-behind disk and its content."""
-        return self.call("DiskService", "DeleteLeftDisk", request, False)
+    def delete_orphaned_disk(self, **request: Unpack[DeleteOrphanedDiskRequest]) -> OrphanedDisk:
+        """DeleteOrphanedDisk deletes an orphaned disk and its content."""
+        return self.call("DiskService", "DeleteOrphanedDisk", request, False)
 
     def list_events(self, **request: Unpack[ListEventsRequest]) -> ListEventsResponse:
         """ListEvents returns events, the oldest first."""

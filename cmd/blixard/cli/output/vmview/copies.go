@@ -81,7 +81,7 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 // ShortageNote returns the note for a volume that has no host for one of its copies.
 func ShortageNote(volume string, r *blixardv1.Replication) string {
 	return fmt.Sprintf("%s should have %d copies, and has %d. Each copy needs a host that could run its VM, "+
-		"with enough space and without a left-behind disk of the volume (blixard disk list --left)",
+		"with enough space and without an orphaned disk of the volume (blixard disk list --orphaned)",
 		volume, r.WantedCopies, len(r.Copies))
 }
 

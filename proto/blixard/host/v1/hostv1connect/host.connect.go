@@ -42,15 +42,15 @@ const (
 	HostServiceCaptureDisksProcedure = "/blixard.host.v1.HostService/CaptureDisks"
 	// HostServiceWriteDiskProcedure is the fully-qualified name of the HostService's WriteDisk RPC.
 	HostServiceWriteDiskProcedure = "/blixard.host.v1.HostService/WriteDisk"
-	// HostServiceListLeftDisksProcedure is the fully-qualified name of the HostService's ListLeftDisks
-	// RPC.
-	HostServiceListLeftDisksProcedure = "/blixard.host.v1.HostService/ListLeftDisks"
-	// HostServiceAttachLeftDiskProcedure is the fully-qualified name of the HostService's
-	// AttachLeftDisk RPC.
-	HostServiceAttachLeftDiskProcedure = "/blixard.host.v1.HostService/AttachLeftDisk"
-	// HostServiceDeleteLeftDiskProcedure is the fully-qualified name of the HostService's
-	// DeleteLeftDisk RPC.
-	HostServiceDeleteLeftDiskProcedure = "/blixard.host.v1.HostService/DeleteLeftDisk"
+	// HostServiceListOrphanedDisksProcedure is the fully-qualified name of the HostService's
+	// ListOrphanedDisks RPC.
+	HostServiceListOrphanedDisksProcedure = "/blixard.host.v1.HostService/ListOrphanedDisks"
+	// HostServiceAttachOrphanedDiskProcedure is the fully-qualified name of the HostService's
+	// AttachOrphanedDisk RPC.
+	HostServiceAttachOrphanedDiskProcedure = "/blixard.host.v1.HostService/AttachOrphanedDisk"
+	// HostServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the HostService's
+	// DeleteOrphanedDisk RPC.
+	HostServiceDeleteOrphanedDiskProcedure = "/blixard.host.v1.HostService/DeleteOrphanedDisk"
 	// HostServiceReadDirectoryProcedure is the fully-qualified name of the HostService's ReadDirectory
 	// RPC.
 	HostServiceReadDirectoryProcedure = "/blixard.host.v1.HostService/ReadDirectory"
@@ -86,12 +86,12 @@ type HostServiceClient interface {
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
-	// ListLeftDisks lists the disks that no VM uses and that no user has deleted.
-	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
-	// AttachLeftDisk uses a left-behind disk as the data of a new volume.
-	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.AttachLeftDiskResponse, error)
-	// DeleteLeftDisk deletes a left-behind disk.
-	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.DeleteLeftDiskResponse, error)
+	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
+	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// AttachOrphanedDisk uses an orphaned disk as the data of a new volume.
+	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error)
+	// DeleteOrphanedDisk deletes an orphaned disk.
+	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
 	// ReadDirectory streams the directory of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadDirectory(context.Context, *v1.ReadDirectoryRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
@@ -152,23 +152,23 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("WriteDisk")),
 			connect.WithClientOptions(opts...),
 		),
-		listLeftDisks: connect.NewClient[v1.ListLeftDisksRequest, v1.ListLeftDisksResponse](
+		listOrphanedDisks: connect.NewClient[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse](
 			httpClient,
-			baseURL+HostServiceListLeftDisksProcedure,
-			connect.WithSchema(hostServiceMethods.ByName("ListLeftDisks")),
+			baseURL+HostServiceListOrphanedDisksProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ListOrphanedDisks")),
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
-		attachLeftDisk: connect.NewClient[v1.AttachLeftDiskRequest, v1.AttachLeftDiskResponse](
+		attachOrphanedDisk: connect.NewClient[v1.AttachOrphanedDiskRequest, v1.AttachOrphanedDiskResponse](
 			httpClient,
-			baseURL+HostServiceAttachLeftDiskProcedure,
-			connect.WithSchema(hostServiceMethods.ByName("AttachLeftDisk")),
+			baseURL+HostServiceAttachOrphanedDiskProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("AttachOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
-		deleteLeftDisk: connect.NewClient[v1.DeleteLeftDiskRequest, v1.DeleteLeftDiskResponse](
+		deleteOrphanedDisk: connect.NewClient[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse](
 			httpClient,
-			baseURL+HostServiceDeleteLeftDiskProcedure,
-			connect.WithSchema(hostServiceMethods.ByName("DeleteLeftDisk")),
+			baseURL+HostServiceDeleteOrphanedDiskProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
 		readDirectory: connect.NewClient[v1.ReadDirectoryRequest, v1.Chunk](
@@ -230,22 +230,22 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 
 // hostServiceClient implements HostServiceClient.
 type hostServiceClient struct {
-	readLog        *connect.Client[v1.ReadLogRequest, v1.Chunk]
-	readDisk       *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
-	captureDisks   *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
-	writeDisk      *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
-	listLeftDisks  *connect.Client[v1.ListLeftDisksRequest, v1.ListLeftDisksResponse]
-	attachLeftDisk *connect.Client[v1.AttachLeftDiskRequest, v1.AttachLeftDiskResponse]
-	deleteLeftDisk *connect.Client[v1.DeleteLeftDiskRequest, v1.DeleteLeftDiskResponse]
-	readDirectory  *connect.Client[v1.ReadDirectoryRequest, v1.Chunk]
-	readArtifact   *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
-	writeArtifact  *connect.Client[v1.WriteArtifactRequest, v1.WriteArtifactResponse]
-	readClosure    *connect.Client[v1.ReadClosureRequest, v1.Chunk]
-	evaluateFlake  *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
-	getHostKey     *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
-	getVMSecret    *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
-	mergeKeyrings  *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
-	readProfile    *connect.Client[v1.ReadProfileRequest, v1.Chunk]
+	readLog            *connect.Client[v1.ReadLogRequest, v1.Chunk]
+	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
+	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
+	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
+	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
+	attachOrphanedDisk *connect.Client[v1.AttachOrphanedDiskRequest, v1.AttachOrphanedDiskResponse]
+	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
+	readDirectory      *connect.Client[v1.ReadDirectoryRequest, v1.Chunk]
+	readArtifact       *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
+	writeArtifact      *connect.Client[v1.WriteArtifactRequest, v1.WriteArtifactResponse]
+	readClosure        *connect.Client[v1.ReadClosureRequest, v1.Chunk]
+	evaluateFlake      *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
+	getHostKey         *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
+	getVMSecret        *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
+	mergeKeyrings      *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
+	readProfile        *connect.Client[v1.ReadProfileRequest, v1.Chunk]
 }
 
 // ReadLog calls blixard.host.v1.HostService.ReadLog.
@@ -268,27 +268,27 @@ func (c *hostServiceClient) WriteDisk(ctx context.Context) (*connect.ClientStrea
 	return c.writeDisk.CallClientStreamSimple(ctx)
 }
 
-// ListLeftDisks calls blixard.host.v1.HostService.ListLeftDisks.
-func (c *hostServiceClient) ListLeftDisks(ctx context.Context, req *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
-	response, err := c.listLeftDisks.CallUnary(ctx, connect.NewRequest(req))
+// ListOrphanedDisks calls blixard.host.v1.HostService.ListOrphanedDisks.
+func (c *hostServiceClient) ListOrphanedDisks(ctx context.Context, req *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
+	response, err := c.listOrphanedDisks.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
 	return nil, err
 }
 
-// AttachLeftDisk calls blixard.host.v1.HostService.AttachLeftDisk.
-func (c *hostServiceClient) AttachLeftDisk(ctx context.Context, req *v1.AttachLeftDiskRequest) (*v1.AttachLeftDiskResponse, error) {
-	response, err := c.attachLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+// AttachOrphanedDisk calls blixard.host.v1.HostService.AttachOrphanedDisk.
+func (c *hostServiceClient) AttachOrphanedDisk(ctx context.Context, req *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error) {
+	response, err := c.attachOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
 	return nil, err
 }
 
-// DeleteLeftDisk calls blixard.host.v1.HostService.DeleteLeftDisk.
-func (c *hostServiceClient) DeleteLeftDisk(ctx context.Context, req *v1.DeleteLeftDiskRequest) (*v1.DeleteLeftDiskResponse, error) {
-	response, err := c.deleteLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+// DeleteOrphanedDisk calls blixard.host.v1.HostService.DeleteOrphanedDisk.
+func (c *hostServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
+	response, err := c.deleteOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -362,12 +362,12 @@ type HostServiceHandler interface {
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
-	// ListLeftDisks lists the disks that no VM uses and that no user has deleted.
-	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
-	// AttachLeftDisk uses a left-behind disk as the data of a new volume.
-	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.AttachLeftDiskResponse, error)
-	// DeleteLeftDisk deletes a left-behind disk.
-	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.DeleteLeftDiskResponse, error)
+	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
+	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// AttachOrphanedDisk uses an orphaned disk as the data of a new volume.
+	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error)
+	// DeleteOrphanedDisk deletes an orphaned disk.
+	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
 	// ReadDirectory streams the directory of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadDirectory(context.Context, *v1.ReadDirectoryRequest, *connect.ServerStream[v1.Chunk]) error
@@ -424,23 +424,23 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("WriteDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostServiceListLeftDisksHandler := connect.NewUnaryHandlerSimple(
-		HostServiceListLeftDisksProcedure,
-		svc.ListLeftDisks,
-		connect.WithSchema(hostServiceMethods.ByName("ListLeftDisks")),
+	hostServiceListOrphanedDisksHandler := connect.NewUnaryHandlerSimple(
+		HostServiceListOrphanedDisksProcedure,
+		svc.ListOrphanedDisks,
+		connect.WithSchema(hostServiceMethods.ByName("ListOrphanedDisks")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostServiceAttachLeftDiskHandler := connect.NewUnaryHandlerSimple(
-		HostServiceAttachLeftDiskProcedure,
-		svc.AttachLeftDisk,
-		connect.WithSchema(hostServiceMethods.ByName("AttachLeftDisk")),
+	hostServiceAttachOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
+		HostServiceAttachOrphanedDiskProcedure,
+		svc.AttachOrphanedDisk,
+		connect.WithSchema(hostServiceMethods.ByName("AttachOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostServiceDeleteLeftDiskHandler := connect.NewUnaryHandlerSimple(
-		HostServiceDeleteLeftDiskProcedure,
-		svc.DeleteLeftDisk,
-		connect.WithSchema(hostServiceMethods.ByName("DeleteLeftDisk")),
+	hostServiceDeleteOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
+		HostServiceDeleteOrphanedDiskProcedure,
+		svc.DeleteOrphanedDisk,
+		connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceReadDirectoryHandler := connect.NewServerStreamHandlerSimple(
@@ -507,12 +507,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceCaptureDisksHandler.ServeHTTP(w, r)
 		case HostServiceWriteDiskProcedure:
 			hostServiceWriteDiskHandler.ServeHTTP(w, r)
-		case HostServiceListLeftDisksProcedure:
-			hostServiceListLeftDisksHandler.ServeHTTP(w, r)
-		case HostServiceAttachLeftDiskProcedure:
-			hostServiceAttachLeftDiskHandler.ServeHTTP(w, r)
-		case HostServiceDeleteLeftDiskProcedure:
-			hostServiceDeleteLeftDiskHandler.ServeHTTP(w, r)
+		case HostServiceListOrphanedDisksProcedure:
+			hostServiceListOrphanedDisksHandler.ServeHTTP(w, r)
+		case HostServiceAttachOrphanedDiskProcedure:
+			hostServiceAttachOrphanedDiskHandler.ServeHTTP(w, r)
+		case HostServiceDeleteOrphanedDiskProcedure:
+			hostServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceReadDirectoryProcedure:
 			hostServiceReadDirectoryHandler.ServeHTTP(w, r)
 		case HostServiceReadArtifactProcedure:
@@ -556,16 +556,16 @@ func (UnimplementedHostServiceHandler) WriteDisk(context.Context, *connect.Clien
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.WriteDisk is not implemented"))
 }
 
-func (UnimplementedHostServiceHandler) ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ListLeftDisks is not implemented"))
+func (UnimplementedHostServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ListOrphanedDisks is not implemented"))
 }
 
-func (UnimplementedHostServiceHandler) AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.AttachLeftDiskResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.AttachLeftDisk is not implemented"))
+func (UnimplementedHostServiceHandler) AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.AttachOrphanedDisk is not implemented"))
 }
 
-func (UnimplementedHostServiceHandler) DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.DeleteLeftDiskResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteLeftDisk is not implemented"))
+func (UnimplementedHostServiceHandler) DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteOrphanedDisk is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadDirectory(context.Context, *v1.ReadDirectoryRequest, *connect.ServerStream[v1.Chunk]) error {

@@ -23,14 +23,14 @@ import (
 )
 
 const (
-	leftoverFile = "left.json"
-	leftoverData = "data"
+	orphanFile = "orphan.json"
+	orphanData = "data"
 )
 
-// ErrLeftover reports that a left-behind disk cannot be used or deleted.
-var ErrLeftover = errors.New("the left-behind disk can't be used")
+// ErrOrphan reports that an orphaned disk cannot be used or deleted.
+var ErrOrphan = errors.New("the orphaned disk can't be used")
 
-// Leftovers are the left-behind files of this host: data that no VM uses here, and that no user has
+// Orphans are the orphaned files of this host: data that no VM uses here, and that no user has
 // deleted:
 //
 //	STATE/left/<id>/left.json   which disk of which VM it was, and why it is here
@@ -39,7 +39,7 @@ var ErrLeftover = errors.New("the left-behind disk can't be used")
 // Two more kinds stay where they are, and are listed with them: volumes that the cluster
 // does not know, and snapshots that were taken after the backup from which the cluster was
 // restored. Only Delete deletes any of them.
-type Leftovers struct {
+type Orphans struct {
 	root, trash string
 	log         *slog.Logger
 	volumes     *Volumes
@@ -47,15 +47,15 @@ type Leftovers struct {
 	mu          sync.Mutex // held while a disk is attached or deleted
 }
 
-// NewLeftovers returns the left-behind files below the directory state.
-func NewLeftovers(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Leftovers {
-	l := &Leftovers{root: filepath.Join(state, "left"), trash: trash, log: log, volumes: v, snapshots: s}
-	v.leftovers = l
+// NewOrphans returns the orphaned files below the directory state.
+func NewOrphans(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Orphans {
+	l := &Orphans{root: filepath.Join(state, "orphaned"), trash: trash, log: log, volumes: v, snapshots: s}
+	v.orphans = l
 	return l
 }
 
-// Leftover describes a left-behind disk, and is stored as left.json.
-type Leftover struct {
+// Orphan describes an orphaned disk, and is stored as orphan.json.
+type Orphan struct {
 	VM     string    `json:"vm"`
 	VMUID  string    `json:"vmUid"`
 	Disk   string    `json:"disk"`
@@ -67,11 +67,11 @@ type Leftover struct {
 	FileBytes int64 `json:"fileBytes,omitempty"`
 }
 
-// Add moves a file or directory to the left-behind files.
-func (l *Leftovers) Add(path string, r Leftover) error {
+// Add moves a file or directory to the orphaned files.
+func (l *Orphans) Add(path string, r Orphan) error {
 	r.Time, r.Bytes = time.Now().UTC(), hostfs.Usage(path)
 	size, err := SizeToRecord(path, r.FileBytes)
-	warnIfError(l.log, "failed to sync a left-behind disk", err)
+	warnIfError(l.log, "failed to sync an orphaned disk", err)
 	r.FileBytes = size
 
 	id := hostfs.ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
@@ -80,25 +80,25 @@ func (l *Leftovers) Add(path string, r Leftover) error {
 	if err := durable.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
-	if err := vmdir.WriteJSON(tmp, leftoverFile, r); err != nil {
+	if err := vmdir.WriteJSON(tmp, orphanFile, r); err != nil {
 		return errors.Join(err, os.RemoveAll(tmp)) // the data is not in there yet
 	}
-	data := filepath.Join(tmp, leftoverData)
+	data := filepath.Join(tmp, orphanData)
 	if err := durable.Rename(path, data); err != nil {
-		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftoverFile)), os.Remove(tmp)))
+		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp)))
 	}
 	if err := hostfs.ReclaimFile(data); err != nil {
-		warnIfError(l.log, "failed to change the owner of a left-behind disk", err)
+		warnIfError(l.log, "failed to change the owner of an orphaned disk", err)
 	}
 	if err := durable.Rename(tmp, dir); err != nil {
 		return err
 	}
-	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --left' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
+	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
 	return nil
 }
 
-// AddAllSnapshots moves each complete snapshot to the left-behind files. No snapshot may be in progress.
-func (l *Leftovers) AddAllSnapshots(reason string) error {
+// AddAllSnapshots moves each complete snapshot to the orphaned files. No snapshot may be in progress.
+func (l *Orphans) AddAllSnapshots(reason string) error {
 	entries, err := os.ReadDir(l.snapshots.root)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -110,7 +110,7 @@ func (l *Leftovers) AddAllSnapshots(reason string) error {
 		}
 
 		dir := l.snapshots.Dir(e.Name())
-		r := Leftover{Disk: "snapshot " + e.Name(), Reason: reason}
+		r := Orphan{Disk: "snapshot " + e.Name(), Reason: reason}
 		if manifest, _, err := ReadManifest(dir); err == nil {
 			r.VMUID = manifest.Instance.UID
 		}
@@ -122,13 +122,13 @@ func (l *Leftovers) AddAllSnapshots(reason string) error {
 }
 
 // Recover creates the directory, and completes or discards interrupted calls of Add.
-func (l *Leftovers) Recover() error {
+func (l *Orphans) Recover() error {
 	if err := durable.MkdirAll(l.root, 0o700); err != nil {
 		return err
 	}
 	incomplete, err := filepath.Glob(filepath.Join(l.root, "*"+tempSuffix))
 	for _, tmp := range incomplete {
-		if hostfs.Exists(filepath.Join(tmp, leftoverData)) {
+		if hostfs.Exists(filepath.Join(tmp, orphanData)) {
 			err = errors.Join(err, durable.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
 		} else {
 			err = errors.Join(err, os.RemoveAll(tmp))
@@ -137,9 +137,9 @@ func (l *Leftovers) Recover() error {
 	return err
 }
 
-// readLeftover returns the description in a directory. If that is unreadable, Reason has the error.
-func readLeftover(dir string) (r Leftover) {
-	if b, err := vmdir.ReadFile(filepath.Join(dir, leftoverFile), 64<<10); err != nil {
+// readOrphan returns the description in a directory. If that is unreadable, Reason has the error.
+func readOrphan(dir string) (r Orphan) {
+	if b, err := vmdir.ReadFile(filepath.Join(dir, orphanFile), 64<<10); err != nil {
 		r.Reason = err.Error()
 	} else if err := json.Unmarshal(b, &r); err != nil {
 		r.Reason = err.Error()
@@ -147,19 +147,19 @@ func readLeftover(dir string) (r Leftover) {
 	return r
 }
 
-// Inventory returns the uid of each left-behind disk that has one, with that of its VM.
-func (l *Leftovers) Inventory() (list []*logv1.FoundVM, err error) {
+// Inventory returns the uid of each orphaned disk that has one, with that of its VM.
+func (l *Orphans) Inventory() (list []*logv1.FoundVM, err error) {
 	entries, err := os.ReadDir(l.root)
 	for _, e := range entries {
-		if r := readLeftover(filepath.Join(l.root, e.Name())); r.UID != "" {
+		if r := readOrphan(filepath.Join(l.root, e.Name())); r.UID != "" {
 			list = append(list, &logv1.FoundVM{Uid: r.VMUID, Disks: []string{r.UID}})
 		}
 	}
 	return list, err
 }
 
-// List returns the left-behind disks of this host.
-func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
+// List returns the orphaned disks of this host.
+func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 	entries, err := os.ReadDir(l.root)
 	if err != nil {
 		return nil, err
@@ -169,10 +169,10 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 		if !e.IsDir() || filepath.Ext(dir) == tempSuffix {
 			continue
 		}
-		r := readLeftover(dir)
-		data := filepath.Join(dir, leftoverData)
-		d := &logv1.LeftDisk{
-			Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes),
+		r := readOrphan(dir)
+		data := filepath.Join(dir, orphanData)
+		d := &logv1.OrphanedDisk{
+			Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, OrphanTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes),
 		}
 		st, err := os.Lstat(data)
 		if isHardLinked(st) {
@@ -200,7 +200,7 @@ func (v *Volumes) ConfirmOrders() {
 }
 
 // listUnknown returns the volumes that no order names.
-func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
+func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.revision == 0 && !v.confirmed {
@@ -228,10 +228,10 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
 			reason += "; " + ErrShrunk.Error()
 		}
-		list = append(list, &logv1.LeftDisk{
+		list = append(list, &logv1.OrphanedDisk{
 			Id: r.Uid, Disk: r.Name, Reason: reason, Path: v.DiskPath(r.Uid),
 			SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
-			Format:    max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(v.DiskPath(r.Uid)),
+			Format:    max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, OrphanTime: modTime(v.DiskPath(r.Uid)),
 		})
 	}
 	return list
@@ -257,7 +257,7 @@ func modTime(path string) *timestamppb.Timestamp {
 
 // listUnknown returns the snapshots that the cluster cannot use, because its backup is
 // older.
-func (s *Snapshots) listUnknown() (list []*logv1.LeftDisk) {
+func (s *Snapshots) listUnknown() (list []*logv1.OrphanedDisk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entries, err := os.ReadDir(s.root)
@@ -267,9 +267,9 @@ func (s *Snapshots) listUnknown() (list []*logv1.LeftDisk) {
 			continue
 		}
 		dir := s.Dir(e.Name())
-		d := &logv1.LeftDisk{
+		d := &logv1.OrphanedDisk{
 			Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored",
-			Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), LeftTime: modTime(dir),
+			Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), OrphanTime: modTime(dir),
 		}
 		if m, _, err := ReadManifest(dir); err == nil {
 			d.VmUid = m.Instance.UID
@@ -279,8 +279,8 @@ func (s *Snapshots) listUnknown() (list []*logv1.LeftDisk) {
 	return list
 }
 
-// find returns a left-behind disk, and the directory to remove with it.
-func (l *Leftovers) find(id string) (*logv1.LeftDisk, string, error) {
+// find returns an orphaned disk, and the directory to remove with it.
+func (l *Orphans) find(id string) (*logv1.OrphanedDisk, string, error) {
 	list, err := l.List()
 	if err != nil {
 		return nil, "", err
@@ -294,11 +294,11 @@ func (l *Leftovers) find(id string) (*logv1.LeftDisk, string, error) {
 		}
 		return d, filepath.Dir(d.Path), nil
 	}
-	return nil, "", fmt.Errorf("%w: this host has no left-behind disk with the id %.80q", ErrLeftover, id)
+	return nil, "", fmt.Errorf("%w: this host has no orphaned disk with the id %.80q", ErrOrphan, id)
 }
 
 // findUnused is like find, and fails if any process has locked the disk.
-func (l *Leftovers) findUnused(id string) (*logv1.LeftDisk, string, error) {
+func (l *Orphans) findUnused(id string) (*logv1.OrphanedDisk, string, error) {
 	d, dir, err := l.find(id)
 	if err != nil {
 		return nil, "", err
@@ -313,8 +313,8 @@ func (l *Leftovers) findUnused(id string) (*logv1.LeftDisk, string, error) {
 	return d, dir, nil
 }
 
-// Delete deletes a left-behind disk.
-func (l *Leftovers) Delete(id string) error {
+// Delete deletes an orphaned disk.
+func (l *Orphans) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d, dir, err := l.findUnused(id)
@@ -325,16 +325,16 @@ func (l *Leftovers) Delete(id string) error {
 		return l.volumes.deleteSaved(d)
 	}
 
-	trash := filepath.Join(l.trash, fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
+	trash := filepath.Join(l.trash, fmt.Sprintf("orphan.%s.%d", id, time.Now().UnixNano()))
 	if err := durable.Rename(dir, trash); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)
 }
 
-// Attach turns a left-behind disk into a volume that the cluster has ordered, without copying
+// Attach turns an orphaned disk into a volume that the cluster has ordered, without copying
 // data.
-func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
+func (l *Orphans) Attach(ctx context.Context, id, volume string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d, dir, err := l.findUnused(id)
@@ -342,10 +342,10 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 		return err
 	}
 	if d.Format == 0 {
-		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrLeftover, d.Path)
+		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrOrphan, d.Path)
 	}
 	if err := l.checkSize(d, dir); err != nil {
-		return fmt.Errorf("%w: %w", ErrLeftover, err)
+		return fmt.Errorf("%w: %w", ErrOrphan, err)
 	}
 	o, done, err := l.volumes.reserve(ctx, volume)
 	if err != nil {
@@ -353,7 +353,7 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	}
 	defer done()
 	if o.Format != d.Format || o.SizeMib != d.SizeMib {
-		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeftover, d.Format, d.SizeMib, o.Format, o.SizeMib)
+		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB", ErrOrphan, d.Format, d.SizeMib, o.Format, o.SizeMib)
 	}
 	// With a hard link, a crash cannot lose the data. List skips a file with two names.
 	err = l.volumes.install(o, func(path string) error {
@@ -372,6 +372,6 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	if err != nil {
 		return err
 	}
-	warnIfError(l.log, "failed to remove the old directory of a left-behind disk that is a volume now", os.RemoveAll(dir))
+	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", os.RemoveAll(dir))
 	return nil
 }

@@ -88,7 +88,7 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 	secrets := newSecrets(c)
 	s := g.server
 	s.Defaults, s.Start, s.Main, s.Stop = command, ns.startInside, program, stop.setGrace
-	s.Restored, s.Freezer, s.Secrets, s.SecretEnv = refresher(c, &g.interfaces), pid1.FileSystems{Hidden: c.Layer()}, secrets.receive, secrets.variables
+	s.Restored, s.Freezer, s.Secrets, s.SecretEnv = refresher(c, &g.interfaces), pid1.FileSystems{Hidden: c.WritableLayer()}, secrets.receive, secrets.variables
 	close(s.Ready)
 	program.KeepInput = c.KeepInput
 	if c.Terminal {

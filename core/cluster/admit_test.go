@@ -161,10 +161,10 @@ func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 
 func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 	s := newScene(t, "ant")
-	s.accept(settingsOp(fields{"LayerOvercommitMilli": 10_000}))
+	s.accept(settingsOp(fields{"DiskOvercommitMilli": 10_000}))
 	s.requestVolume("store", 200_000, "ant")
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 20_000})
-	s.accept(settingsOp(fields{"LayerOvercommitMilli": 1000})) // only for later volumes
+	s.accept(settingsOp(fields{"DiskOvercommitMilli": 1000})) // only for later volumes
 	s.accept(&logv1.GrowVolumeOp{Name: "store", SizeMib: 300_001})
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 30_001})
 	s.refuse(&logv1.GrowVolumeOp{Name: "store", SizeMib: 600_000}, codePrecondition, text.NotEnoughDisk, "ant", 19_999, 29_999)

@@ -230,6 +230,6 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
 }
 
-func (s *State) layerOvercommit() uint32 {
-	return max(s.meta.GetSettings().GetLayerOvercommitMilli(), 1000)
+func (s *State) diskOvercommit() uint32 {
+	return max(s.meta.GetSettings().GetDiskOvercommitMilli(), 1000)
 }

@@ -135,13 +135,13 @@ func TestImageInUseIsNotDeleted(t *testing.T) {
 	}
 }
 
-func TestLayersAreOvercommitted(t *testing.T) {
+func TestWritableLayersAreOvercommitted(t *testing.T) {
 	c := newContainers(t)
 	c.addKernel()
 	c.addImage(c.addFile("1").Digest, &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
 	vm := c.createVM("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000}).GetVm()
 	if got := c.s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
-		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its layer", got)
+		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its writable layer", got)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 // newContainerSite returns a site with the kernel 6.1, and the image web:latest in the file 1.
 func newContainerSite(t *testing.T, volumePaths ...string) site {
 	s := newSite(t)
-	s.accept(settingsOp(fields{"LayerOvercommitMilli": 10_000}))
+	s.accept(settingsOp(fields{"DiskOvercommitMilli": 10_000}))
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: s.addFile("b"), Initrd: s.addFile("c")}})
 	s.addImage("1", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}, Volumes: volumePaths})
 	return s
@@ -374,7 +374,7 @@ func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {
 	s.refuse(pin("5.4"), codeNotFound, text.GuestKernelNotFound, "5.4")
 }
 
-func TestImageUpdateKeepsLayersUntilTheNextSuccess(t *testing.T) {
+func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
 	s := newContainerSite(t)
 	for _, digit := range []string{"2", "3", "4", "5"} {
 		s.addImage(digit, &logv1.ContainerConfig{References: []string{"web:" + digit}, Command: []string{"/web"}})
@@ -384,23 +384,23 @@ func TestImageUpdateKeepsLayersUntilTheNextSuccess(t *testing.T) {
 	update := func(reference string, works bool, wantKept ...uint64) uint64 {
 		t.Helper()
 		s.accept(updateCmd("app", referenceSpec(reference)))
-		if p := program(); !slices.Equal(p.KeptLayers, wantKept) || p.Layer <= slices.Max(wantKept) || p.Image != reference {
-			t.Fatalf("the program is %v, want the kept layers %d", p, wantKept)
+		if p := program(); !slices.Equal(p.KeptWritableLayers, wantKept) || p.WritableLayer <= slices.Max(wantKept) || p.Image != reference {
+			t.Fatalf("the program is %v, want the kept writable layers %d", p, wantKept)
 		}
 		if works {
 			s.reportRunning("app")
 		}
-		return program().Layer
+		return program().WritableLayer
 	}
 	second := update("web:2", true, 0)
 	failed := update("web:3", false, second, 0)
 	fourth := update("web:4", true, second, 0, failed)
 	fifth := update("web:5", false, fourth, second)
-	if s.accept(&logv1.RollbackVMOp{Name: "app"}); program().Layer != fourth {
+	if s.accept(&logv1.RollbackVMOp{Name: "app"}); program().WritableLayer != fourth {
 		t.Errorf("after a rollback, the program is %v", program())
 	}
-	if s.accept(&logv1.RollbackVMOp{Name: "app", SpecGeneration: 1}); program().Layer <= fifth {
-		t.Errorf("after a rollback to a deleted layer, the program is %v", program())
+	if s.accept(&logv1.RollbackVMOp{Name: "app", SpecGeneration: 1}); program().WritableLayer <= fifth {
+		t.Errorf("after a rollback to a deleted writable layer, the program is %v", program())
 	}
 }
 

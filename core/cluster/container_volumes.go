@@ -43,7 +43,7 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
 	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	return &logv1.ClusterVolume{
-		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(), OvercommitMilli: tx.layerOvercommit(),
+		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(), OvercommitMilli: tx.diskOvercommit(),
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
 	}
 }

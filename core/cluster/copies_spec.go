@@ -40,10 +40,10 @@ func (s *State) ownVolumeUID(disk string) string {
 	return fmt.Sprintf("%d-%d.disk-%s", s.meta.Generation, s.meta.Applied, disk)
 }
 
-// ownOvercommit returns the overcommit of a new own volume. The layer is the only own disk that is overcommitted.
+// ownOvercommit returns the overcommit of a new own volume. The writable layer is the only own disk that is overcommitted.
 func (s *State) ownOvercommit(spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
-	if m.Disk == bootspec.LayerDisk && bootspec.LayerMiB(spec.GetImage()) > 0 {
-		return s.layerOvercommit()
+	if m.Disk == bootspec.WritableLayerDisk && bootspec.WritableLayerMiB(spec.GetImage()) > 0 {
+		return s.diskOvercommit()
 	}
 	return 0
 }

@@ -33,7 +33,7 @@ type fixture struct {
 
 // fixtureSettings lets each volume reserve its whole size, so that tests can use round numbers.
 func fixtureSettings() *logv1.Settings {
-	return edited(record.DefaultSettings(), fields{"VcpuOvercommitMilli": 4000, "LayerOvercommitMilli": 1000})
+	return edited(record.DefaultSettings(), fields{"VcpuOvercommitMilli": 4000, "DiskOvercommitMilli": 1000})
 }
 
 // newFixture returns a cluster of generation 7 in term 9. The node "server" is its only voter and

@@ -32,8 +32,8 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 			n.DiskMiB += d.GetSizeMib()
 		}
 	}
-	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil && !mutant.On("LayerCountedInFull") {
-		n.DiskMiB -= layers - layers*1000/uint64(s.layerOvercommit())
+	if layers := bootspec.WritableLayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil && !mutant.On("WritableLayerCountedInFull") {
+		n.DiskMiB -= layers - layers*1000/uint64(s.diskOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
 	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), record.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)

@@ -38,15 +38,15 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		low, usual, high uint32
 		words            string
 	}{
-		"RenewMs":              {100, 3000, 60_000, "100ms to 1m"},
-		"LeaseMs":              {1000, 15_000, 3_600_000, "1s to 1h"},
-		"LongLeaseMs":          {10_000, 3_600_000, 86_400_000, "10s to 24h"},
-		"MaxVmLeaseMs":         {1000, 3_600_000, 3_600_000, "1s to 1h"},
-		"KillMs":               {5000, 5000, 60_000, "5s to 1m"},
-		"DriftPpm":             {1000, 100_000, 200_000, "0.1% to 20%"},
-		"VcpuOvercommitMilli":  {1000, 16_000, 100_000, "1 to 100"},
-		"LayerOvercommitMilli": {1000, 10_000, 100_000, "1 to 100"},
-		"DedupeWindowMs":       {60_000, 600_000, 86_400_000, "1m to 24h"},
+		"RenewMs":             {100, 3000, 60_000, "100ms to 1m"},
+		"LeaseMs":             {1000, 15_000, 3_600_000, "1s to 1h"},
+		"LongLeaseMs":         {10_000, 3_600_000, 86_400_000, "10s to 24h"},
+		"MaxVmLeaseMs":        {1000, 3_600_000, 3_600_000, "1s to 1h"},
+		"KillMs":              {5000, 5000, 60_000, "5s to 1m"},
+		"DriftPpm":            {1000, 100_000, 200_000, "0.1% to 20%"},
+		"VcpuOvercommitMilli": {1000, 16_000, 100_000, "1 to 100"},
+		"DiskOvercommitMilli": {1000, 10_000, 100_000, "1 to 100"},
+		"DedupeWindowMs":      {60_000, 600_000, 86_400_000, "1m to 24h"},
 	} {
 		wantFields(t, defaults, fields{field: c.usual})
 		for value, valid := range map[uint32]bool{c.low - 1: false, c.low: true, c.high: true, c.high + 1: false} {

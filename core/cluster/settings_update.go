@@ -33,7 +33,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		}
 		tx.retryPending()
 	}
-	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
+	if next.DiskOvercommitMilli > old.DiskOvercommitMilli {
 		tx.retryPending()
 	}
 	if next.CatchUpMib != old.CatchUpMib {

@@ -52,14 +52,14 @@ func TestOvercommitMustCoverPlacedVCPUs(t *testing.T) {
 	s.accept(settingsOp(fields{"KillMs": 6000}))
 }
 
-func TestLayerOvercommitReducesReservedDisk(t *testing.T) {
+func TestDiskOvercommitReducesReservedDisk(t *testing.T) {
 	s, spec := newScene(t, "ant"), statelessSpec()
 	image := spec.GetImage()
 	image.Initrd, image.Program, image.Disks[0].Name = aKernel, &logv1.Program{Argv: []string{"/bin/true"}}, "root"
-	image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.LayerDisk, SizeMib: 600_000})
+	image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.WritableLayerDisk, SizeMib: 600_000})
 	s.addVM("web", spec)
 	s.wantHost("web", "")
-	s.accept(settingsOp(fields{"LayerOvercommitMilli": 20_000}))
+	s.accept(settingsOp(fields{"DiskOvercommitMilli": 20_000}))
 	s.wantVM("web", fields{"Placement.DiskMib": 70 + 600_000/20})
 }
 

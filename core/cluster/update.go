@@ -261,7 +261,7 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
 	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
 	if atLeast == nil {
-		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
+		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of writable layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
 	if p.Devices = record.DevicesForSpec(vm); atLeast != nil {

@@ -445,7 +445,7 @@ func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
 	s := newContainerSite(t)
 	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
 	s.accept(createCmd("app", spec))
-	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LayerOvercommitMilli: 1000}})
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DiskOvercommitMilli: 1000}})
 	s.reportRunning("app")
 	wantValues(t, []uint64{s.VM("app").Placement.DiskMib, s.runVM("next", spec).Placement.DiskMib}, 3+200, 3+2000)
 }
@@ -548,7 +548,7 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
 	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
-		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.LayerDisk, 300, 200)
+		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.WritableLayerDisk, 300, 200)
 	}
 	s.reportRunning("app")
 	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 640})

@@ -350,7 +350,7 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
-			mib += record.SparseMiB(record.ImageVolumeMiB(spec, m), s.layerOvercommit())
+			mib += record.SparseMiB(record.ImageVolumeMiB(spec, m), s.diskOvercommit())
 			mib += record.SparseMiB(vmspec.SizeOfOwn(spec, m), s.ownOvercommit(spec, m)) // holdVolumes refuses other mounts
 			continue
 		case v.NodeId == 0:

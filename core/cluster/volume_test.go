@@ -524,7 +524,7 @@ func TestCreateVolumeRefusals(t *testing.T) {
 
 func TestUploadedVolumeGetsHostWithSpaceForItsVM(t *testing.T) {
 	disk := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 25})
-	container := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 220}) // 3 MiB of image, and a tenth of the layer
+	container := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 220}) // 3 MiB of image, and a tenth of the writable layer
 	for _, c := range []struct {
 		mib    uint64
 		beside *logv1.VMSpec

@@ -49,7 +49,7 @@ func WaitsForHost(vm *logv1.VM) bool {
 	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
-	if mutant.On("LayerDoesNotWait") && vm.Spec.GetImage().GetProgram() != nil && len(vm.Volumes) == 0 {
+	if mutant.On("WritableLayerDoesNotWait") && vm.Spec.GetImage().GetProgram() != nil && len(vm.Volumes) == 0 {
 		return false
 	}
 	return HoldsData(vm) && len(vm.CopyNodes) == 0

@@ -59,7 +59,7 @@ func TrimReservation(vm *logv1.VM) {
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = 0, 0, KeptDiskMiB(vm.Spec, p.DiskMib), nil
 }
 
-// KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The layer of a container
+// KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The writable layer of a container
 // can't grow then, and the host's VMs share its image. A nearly full host takes no VMs, whatever is reserved.
 func KeptDiskMiB(spec *logv1.VMSpec, mib uint64) (kept uint64) {
 	image := spec.GetImage()
@@ -67,7 +67,7 @@ func KeptDiskMiB(spec *logv1.VMSpec, mib uint64) (kept uint64) {
 		return mib
 	}
 	for _, d := range image.Disks {
-		if d.Name != bootspec.LayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
+		if d.Name != bootspec.WritableLayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
 			kept += d.SizeMib
 		}
 	}

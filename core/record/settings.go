@@ -26,7 +26,7 @@ const MaxKillMs, MaxDriftPpm = 60_000, 200_000
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
-		VcpuOvercommitMilli: 16_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
+		VcpuOvercommitMilli: 16_000, DiskOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
 		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100, ServerAbsenceMs: 600_000, VerifyIntervalMs: 7 * 86_400_000,
 	}
 }
@@ -83,7 +83,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, MaxKillMs, msText},
 		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, MaxDriftPpm, times(1e4, "%")},
 		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
-		{"layer overcommit", func(s *logv1.Settings) *uint32 { return &s.LayerOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
+		{"disk overcommit", func(s *logv1.Settings) *uint32 { return &s.DiskOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
 		{"unprivileged port start", func(s *logv1.Settings) *uint32 { return &s.UnprivilegedPortStart }, nil, 1, 65_535, plain},
 		{"default copies", func(s *logv1.Settings) *uint32 { return &s.DefaultCopies }, nil, 1, vmspec.MaxCopies, plain},

@@ -13,9 +13,9 @@ import (
 
 // This file decides which writable layer and which unnamed volumes a VM has after a change of its container image.
 //
-// A layer belongs to one image. All layers of a VM are directories on its disk named layer, so copies, snapshots,
-// backups and moves carry them together. The spec names the layer in use, and those that the guest must not delete.
-// Numbers only grow, also across a restore of the cluster. The first kept layer is the last one that has worked.
+// A writable layer belongs to one image. All layers of a VM are directories on its disk named writable-layer, so copies, snapshots,
+// backups and moves carry them together. The spec names the writable layer in use, and those that the guest must not delete.
+// Numbers only grow, also across a restore of the cluster. The first kept writable layer is the last one that has worked.
 
 // ImageChange is an entry of the log that gives an existing VM another spec.
 type ImageChange struct {
@@ -31,10 +31,10 @@ func ImageOf(spec *logv1.VMSpec) string {
 	return bootspec.RootOf(spec.GetImage()).GetSource().GetDigest()
 }
 
-// newNumber returns a number that no layer of the VM has had. The VM may have come from another cluster.
+// newNumber returns a number that no writable layer of the VM has had. The VM may have come from another cluster.
 func (c ImageChange) newNumber() uint64 {
 	was := programOf(c.Old.Spec)
-	return max(c.Meta.Generation<<40|c.Meta.Applied, slices.Max(append([]uint64{was.Layer}, was.KeptLayers...))+1)
+	return max(c.Meta.Generation<<40|c.Meta.Applied, slices.Max(append([]uint64{was.WritableLayer}, was.KeptWritableLayers...))+1)
 }
 
 // works reports whether the newest spec of a VM is a success: its program is running and healthy, or has ended with 0.
@@ -45,33 +45,33 @@ func works(vm *logv1.VM) bool {
 		(st.GetPhase() == logv1.Phase_PHASE_RUNNING && isHealthy || st.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm))
 }
 
-// kept returns the present layer, and the kept ones that a rollback can reach.
+// kept returns the present writable layer, and the kept ones that a rollback can reach.
 func (c ImageChange) kept() []uint64 {
 	was := programOf(c.Old.Spec)
-	older := slices.DeleteFunc(slices.Clone(was.KeptLayers), func(n uint64) bool {
-		return !slices.ContainsFunc(c.History, func(g *logv1.Generation) bool { return programOf(g.Spec).GetLayer() == n })
+	older := slices.DeleteFunc(slices.Clone(was.KeptWritableLayers), func(n uint64) bool {
+		return !slices.ContainsFunc(c.History, func(g *logv1.Generation) bool { return programOf(g.Spec).GetWritableLayer() == n })
 	})
 	if works(c.Old) {
-		return slices.Insert(older, 0, was.Layer)
+		return slices.Insert(older, 0, was.WritableLayer)
 	}
-	return append(older, was.Layer)
+	return append(older, was.WritableLayer)
 }
 
-// Update sets the layers of the next spec. Another name of the same image changes nothing.
+// Update sets the writable layers of the next spec. Another name of the same image changes nothing.
 func (c ImageChange) Update(next *logv1.VMSpec) {
 	switch was, p := programOf(c.Old.Spec), programOf(next); {
 	case was == nil:
 	case ImageOf(next) == ImageOf(c.Old.Spec):
-		p.Image, p.Layer, p.KeptLayers = was.Image, was.Layer, was.KeptLayers
+		p.Image, p.WritableLayer, p.KeptWritableLayers = was.Image, was.WritableLayer, was.KeptWritableLayers
 	default:
-		p.Layer, p.KeptLayers = c.newNumber(), c.kept()
-		if works(c.Old) || mutant.On("FailedUpdateDropsLayer") { // its predecessor stays, because this update has not succeeded yet
-			p.KeptLayers = p.KeptLayers[:min(2, len(p.KeptLayers))]
+		p.WritableLayer, p.KeptWritableLayers = c.newNumber(), c.kept()
+		if works(c.Old) || mutant.On("FailedUpdateDropsWritableLayer") { // its predecessor stays, because this update has not succeeded yet
+			p.KeptWritableLayers = p.KeptWritableLayers[:min(2, len(p.KeptWritableLayers))]
 		}
 	}
 }
 
-// Rollback returns an earlier generation with its layer, or with a new one if a guest may have deleted that.
+// Rollback returns an earlier generation with its writable layer, or with a new one if a guest may have deleted that.
 func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	was := programOf(c.Old.Spec)
 	if was == nil || g.WrittenSpec.GetContainer() == nil {
@@ -79,13 +79,13 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	}
 	g = logv1.Clone(g)
 	p := programOf(g.Spec)
-	if p.KeptLayers = was.KeptLayers; p.Layer == was.Layer {
+	if p.KeptWritableLayers = was.KeptWritableLayers; p.WritableLayer == was.WritableLayer {
 		return g
 	}
-	if !slices.Contains(was.KeptLayers, p.Layer) || mutant.On("RollbackGetsNewLayer") {
-		p.Layer = c.newNumber()
+	if !slices.Contains(was.KeptWritableLayers, p.WritableLayer) || mutant.On("RollbackGetsNewWritableLayer") {
+		p.WritableLayer = c.newNumber()
 	}
-	p.KeptLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.Layer })
+	p.KeptWritableLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.WritableLayer })
 	return g
 }
 
@@ -128,5 +128,5 @@ func ImageVolumeMiB(spec *logv1.VMSpec, m *logv1.VolumeMount) uint64 {
 	if m.Own || !strings.HasPrefix(m.Disk, diskPrefix) {
 		return 0
 	}
-	return min(vmspec.DefaultSparseMiB, bootspec.LayerMiB(spec.GetImage()))
+	return min(vmspec.DefaultSparseMiB, bootspec.WritableLayerMiB(spec.GetImage()))
 }

@@ -102,7 +102,7 @@ var (
 	ProgramNeedsAgent = define("ProgramNeedsAgent", "a program needs an initrd with Blixard's agent", "add the initrd, or use a container image")
 	ProgramNeedsDisk  = define("ProgramNeedsDisk",
 		"a program needs a disk named %[1]s",
-		"use a read-only disk root and a writable disk layer, or a container image")
+		"use a read-only disk root and a writable disk writable-layer, or a container image")
 	ProgramPathInvalid = define("ProgramPathInvalid", "%[1]q is not the absolute path of a program", "begin it with '/': PATH is not searched")
 	ProgramTooLong     = define("ProgramTooLong",
 		"arguments and environment have %[1]s bytes in total",

@@ -17,10 +17,10 @@ import (
 const DefaultSparseMiB = 20 << 10
 
 const (
-	minLayerMiB   = 16
-	maxReference  = 255
-	maxReferences = 64
-	maxKeptLayers = 8
+	minWritableLayerMiB   = 16
+	maxReference          = 255
+	maxReferences         = 64
+	maxKeptWritableLayers = 8
 )
 
 // ImageReference returns the name under which the cluster stores an image: nginx, nginx:latest
@@ -120,7 +120,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	out := logv1.Shallow(spec)
 	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
-		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.LayerDisk, SizeMib: size}},
+		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.WritableLayerDisk, SizeMib: size}},
 	}}
 	addFiles(out.GetImage(), c.GetFiles())
 	if modules := kernel.GetModules(); modules != nil {
@@ -147,8 +147,8 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 	} else if _, err := ImageReference(field+".reference", c.GetReference()); err != nil {
 		return err
 	}
-	if n := c.GetSizeMib(); n != 0 && (n < minLayerMiB || n > maxDiskMiB/2) {
-		return invalidField(field+".size_mib", text.SizeOutOfRange, n, minLayerMiB, maxDiskMiB/2)
+	if n := c.GetSizeMib(); n != 0 && (n < minWritableLayerMiB || n > maxDiskMiB/2) {
+		return invalidField(field+".size_mib", text.SizeOutOfRange, n, minWritableLayerMiB, maxDiskMiB/2)
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
@@ -181,8 +181,8 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 	if err := checkProgramWords(field, p.GetArgv(), p.GetEnv()); err != nil {
 		return err
 	}
-	if n := len(p.GetKeptLayers()); n > maxKeptLayers {
-		return invalidField(field+".kept_layers", text.TooMany, n, maxKeptLayers)
+	if n := len(p.GetKeptWritableLayers()); n > maxKeptWritableLayers {
+		return invalidField(field+".kept_writable_layers", text.TooMany, n, maxKeptWritableLayers)
 	}
 	if name := p.GetImage(); len(name) > 2*maxReference || !consistsOf(name, referenceRune) {
 		return invalidField(field+".image", text.ReferenceInvalid, name)
@@ -234,17 +234,17 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 	return nil
 }
 
-// checkProgramDisks checks that a VM with a program has its image and its layer. After the restore of
-// a backup, the layer is a volume.
+// checkProgramDisks checks that a VM with a program has its image and its writable layer. After the restore of
+// a backup, the writable layer is a volume.
 func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
 	const field = "spec.image.disks"
-	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == bootspec.LayerDisk && !m.GetReadOnly() }
+	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == bootspec.WritableLayerDisk && !m.GetReadOnly() }
 	switch {
 	case s.GetImage().GetProgram() == nil:
 	case !bootspec.RootOf(s.GetImage()).GetReadOnly():
 		return invalidField(field, text.ProgramNeedsDisk, bootspec.RootDisk)
-	case !slices.Contains(OwnDisks(s), bootspec.LayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
-		return invalidField(field, text.ProgramNeedsDisk, bootspec.LayerDisk)
+	case !slices.Contains(OwnDisks(s), bootspec.WritableLayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
+		return invalidField(field, text.ProgramNeedsDisk, bootspec.WritableLayerDisk)
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	rootDisk  = `disks {name: "root" read_only: true source ` + file + `} `
-	layerDisk = `disks {name: "layer" size_mib: 64} `
-	agent     = kernel + "initrd " + file
+	rootDisk          = `disks {name: "root" read_only: true source ` + file + `} `
+	writableLayerDisk = `disks {name: "writable-layer" size_mib: 64} `
+	agent             = kernel + "initrd " + file
 )
 
 func TestImageReferenceIsCanonical(t *testing.T) {
@@ -59,7 +59,7 @@ func TestContainerAndProgramHaveSameLimits(t *testing.T) {
 	for list, f := range map[string]form{
 		"entrypoint": vmForm(t, ".container", `container {reference: "web" %s}`),
 		"args":       vmForm(t, ".container", `container {reference: "web" %s}`),
-		"argv":       vmForm(t, ".image.program", "image {"+agent+rootDisk+layerDisk+"program {%s}}"),
+		"argv":       vmForm(t, ".image.program", "image {"+agent+rootDisk+writableLayerDisk+"program {%s}}"),
 	} {
 		f.wantAtMost(256, list+`: "a"`)
 		f.wantError(list+`: "\0"`, text.NULByte)
@@ -78,20 +78,20 @@ func TestContainerSettingsHaveLimits(t *testing.T) {
 	f.subForm(".user", "user: %q").wantSyntax(text.WordInvalid, `[!-.0-~]*`, 255, "www:33")
 }
 
-func TestProgramNeedsAgentRootAndLayer(t *testing.T) {
+func TestProgramNeedsAgentRootAndWritableLayer(t *testing.T) {
 	const program = `program {argv: "sh"} `
 	f := vmForm(t, ".image", "image {%s}")
 	f.atField(".initrd").wantError(kernel+program, text.ProgramNeedsAgent)
 	f.atField(".program.argv").wantError(agent+"program {}", text.ProgramMissing)
-	f.subForm(".program.stop_signal", agent+rootDisk+layerDisk+`program {argv: "sh" stop_signal: %q}`).
+	f.subForm(".program.stop_signal", agent+rootDisk+writableLayerDisk+`program {argv: "sh" stop_signal: %q}`).
 		wantSyntax(text.WordInvalid, `[\w./+-]*`, 20, "RTMIN+3")
 	for _, root := range []string{"", `disks {name: "root" source ` + file + "}"} {
-		f.atField(".disks").wantError(agent+program+layerDisk+root, text.ProgramNeedsDisk, "root")
+		f.atField(".disks").wantError(agent+program+writableLayerDisk+root, text.ProgramNeedsDisk, "root")
 	}
 	f = vmForm(t, ".image.disks", "image {"+agent+program+rootDisk+"} volumes {%s}")
-	f.wantValid(`volume: "restored" disk: "layer"`)
-	f.wantError(`volume: "data"`, text.ProgramNeedsDisk, "layer")
-	f.wantError(`volume: "layer" read_only: true`, text.ProgramNeedsDisk, "layer")
+	f.wantValid(`volume: "restored" disk: "writable-layer"`)
+	f.wantError(`volume: "data"`, text.ProgramNeedsDisk, "writable-layer")
+	f.wantError(`volume: "writable-layer" read_only: true`, text.ProgramNeedsDisk, "writable-layer")
 }
 
 func TestMountPointsNeedProgram(t *testing.T) {
@@ -118,20 +118,20 @@ func TestSpecOverridesConfigOfImage(t *testing.T) {
 		spec := parseSpec(t, "vcpus: 7 container {"+c.container+"}")
 		wantEqual(t, WithImage(spec, &logv1.Artifact{Size: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 memory_mib: 652 image {
 			kernel {size: 2} initrd {size: 3} program {%s}
-			disks {name: "root" source {size: 4} read_only: true} disks {name: "layer" size_mib: %d}}`, c.program+always, c.layerMiB)))
+			disks {name: "root" source {size: 4} read_only: true} disks {name: "writable-layer" size_mib: %d}}`, c.program+always, c.layerMiB)))
 		wantEqual(t, spec.GetImage(), nil)
 	}
 }
 
-func TestOnlyProgramHasRootAndLayer(t *testing.T) {
-	const disks = `disks {name: "seed" source {}} disks {name: "data" size_mib: 5}` + rootDisk + layerDisk
+func TestOnlyProgramHasRootAndWritableLayer(t *testing.T) {
+	const disks = `disks {name: "seed" source {}} disks {name: "data" size_mib: 5}` + rootDisk + writableLayerDisk
 	i := parseText[*logv1.Image](t, "program {}"+disks)
 	wantEqual(t, bootspec.RootOf(i), i.Disks[2])
-	wantEqual(t, bootspec.LayerMiB(i), 64)
-	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "layer" size_mib: 64 source {}}`} {
+	wantEqual(t, bootspec.WritableLayerMiB(i), 64)
+	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "writable-layer" size_mib: 64 source {}}`} {
 		i := parseText[*logv1.Image](t, other)
 		wantEqual(t, bootspec.RootOf(i), nil)
-		wantEqual(t, bootspec.LayerMiB(i), 0)
+		wantEqual(t, bootspec.WritableLayerMiB(i), 0)
 	}
 }
 

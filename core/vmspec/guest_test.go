@@ -10,7 +10,7 @@ import (
 func TestGuestOptionsHaveSyntax(t *testing.T) {
 	for _, f := range []form{
 		vmForm(t, ".container.guest", `container {reference: "web" guest {%s}}`),
-		vmForm(t, ".image.program.guest", "image {"+agent+rootDisk+layerDisk+`program {argv: "sh" guest {%s}}}`),
+		vmForm(t, ".image.program.guest", "image {"+agent+rootDisk+writableLayerDisk+`program {argv: "sh" guest {%s}}}`),
 	} {
 		for field, values := range map[string][]any{ // the error, a valid value, and invalid ones
 			"extra_hosts": {text.ExtraHostInvalid, "db:host-gateway", "db", "db:x", "a b:10.0.0.1", "db:fe80::1%a\nb"},

@@ -32,7 +32,7 @@ func SameGuest(a, b *logv1.VMSpec) bool {
 }
 
 // CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A
-// disk is created once, and can only grow. Mounted files can change, and a container image can change with its layer.
+// disk is created once, and can only grow. Mounted files can change, and a container image can change with its writable layer.
 func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
 		return invalidField("spec", text.KindChanged)
@@ -48,7 +48,7 @@ func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		was, p := old.GetImage().Program, next.GetImage().GetProgram()
-		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.Layer != was.Layer)
+		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.WritableLayer != was.WritableLayer)
 		if !logv1.Equal(d, same) && !canChange {
 			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}

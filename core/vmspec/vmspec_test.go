@@ -10,7 +10,7 @@ import (
 
 func TestNamesAreDNSLabels(t *testing.T) {
 	form{t, "name", "%s", ValidateName}.wantSyntax(text.NameInvalid, `[A-Za-z0-9][\w.-]*`, 63, "web")
-	form{t, "name", "%s", ValidateName}.wantInvalid(text.NameReserved, "web.layer.1-132", "My_db.db.img.2-5")
+	form{t, "name", "%s", ValidateName}.wantInvalid(text.NameReserved, "web.writable-layer.1-132", "My_db.db.img.2-5")
 	form{t, "name", "%s", ValidateDNSLabel}.wantSyntax(text.DNSLabelInvalid, `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, 63, "web")
 	for _, name := range []string{"..", "ａ", "\xff", "a\u200bb"} {
 		for _, err := range []*logv1.Error{ValidateVM(name, nil), ValidateVolume(name, nil), ValidateNetwork(name, nil)} {

@@ -25,7 +25,7 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 		}
 		out.Items = append(out.Items, item)
 		if slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.NewImage }) {
-			out.Notes = append(out.Notes, g.Name+" gets a new layer with its image: only the files in its volumes stay.")
+			out.Notes = append(out.Notes, g.Name+" gets a new writable layer with its image: only the files in its volumes stay.")
 		}
 		if i := slices.IndexFunc(g.VMs, func(c *rollout.Change) bool { return c.Create && !strings.HasPrefix(c.Name, g.Name) }); i >= 0 {
 			out.Notes = append(out.Notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, g.VMs[i].Name))

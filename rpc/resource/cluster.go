@@ -36,7 +36,7 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()),
 		LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
 		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000,
-		LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
+		DiskOvercommit: float64(s.GetDiskOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
 		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
 		DefaultCopies: s.GetDefaultCopies(), CopyAbsence: optionalDuration(s.GetCopyAbsenceMs()), CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
 		ServerAbsence: optionalDuration(s.GetServerAbsenceMs()), VerifyInterval: optionalDuration(s.GetVerifyIntervalMs()),
@@ -82,7 +82,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 		to    *uint32
 	}{
 		{"clock_drift_percent", s.GetClockDriftPercent(), 1e4, &out.DriftPpm}, {"vcpu_overcommit", s.GetVcpuOvercommit(), 1000, &out.VcpuOvercommitMilli},
-		{"layer_overcommit", s.GetLayerOvercommit(), 1000, &out.LayerOvercommitMilli},
+		{"disk_overcommit", s.GetDiskOvercommit(), 1000, &out.DiskOvercommitMilli},
 	} {
 		if n := math.Round(f.given * f.by); n >= 0 && n <= math.MaxUint32 && (n > 0 || f.given == 0) {
 			*f.to = uint32(n)

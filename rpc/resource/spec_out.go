@@ -90,7 +90,7 @@ func convertProgram(p *logv1.Program) *blixardv1.Program {
 	}
 	return &blixardv1.Program{
 		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, KeepInput: p.KeepInput,
-		Guest: guestOptions(p.Guest), FilePaths: p.FilePaths, Image: p.Image, Layer: p.Layer, KeptLayers: p.KeptLayers,
+		Guest: guestOptions(p.Guest), FilePaths: p.FilePaths, Image: p.Image, WritableLayer: p.WritableLayer, KeptWritableLayers: p.KeptWritableLayers,
 	}
 }
 

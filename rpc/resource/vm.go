@@ -203,7 +203,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 		out := &blixardv1.VMGeneration{
 			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner,
 				g.SpecGeneration, nodeName),
-			Packages: packages(g.Runner), Layer: g.Spec.GetImage().GetProgram().GetLayer(),
+			Packages: packages(g.Runner), WritableLayer: g.Spec.GetImage().GetProgram().GetWritableLayer(),
 		}
 		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC
 			out.EffectiveSpec = Spec(g.Spec)

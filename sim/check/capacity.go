@@ -318,7 +318,7 @@ func plainDiskMiB(s *logv1.VMSpec) uint64 {
 	}
 	mib := s.GetFlake().GetConfig().GetDiskMib()
 	for _, d := range s.GetImage().GetDisks() {
-		if d.Name != bootspec.LayerDisk && !isInVolume(s, d) {
+		if d.Name != bootspec.WritableLayerDisk && !isInVolume(s, d) {
 			mib += d.SizeMib
 		}
 	}

@@ -48,10 +48,10 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"instances", "intent", "layers", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
+	"instances", "intent", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
 	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares", "shims",
 	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
-	"updates", "volumes", "votes", "watch", "witness",
+	"updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -59,13 +59,13 @@ var Names = []string{
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
 	e := &env{World: w, clients: clients, checks: map[string]int{}, used: client.UsedFields{}, patience: patience, backupSpecs: map[string][]uint32{}}
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
-	// layers reads what images has recorded for the same entry, and volumes what replicas has.
+	// writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
 		&instancesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
-		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
+		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.disks, &e.images, &writableLayersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{},

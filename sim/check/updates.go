@@ -104,7 +104,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
 	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
 	ck.replaceSpec(was, restored)
-	change.CheckKeptLayers(ck.history[was.Uid])
+	change.CheckKeptWritableLayers(ck.history[was.Uid])
 }
 
 // withCopies returns a spec with a number of copies, unless it has one.

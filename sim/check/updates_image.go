@@ -10,20 +10,20 @@ import (
 )
 
 // This file checks the changes of a VM's container image, as docs/images.md describes them.
-// All layers are on one disk of the VM, whose bytes package check follows through faults.
+// All writable layers are on one disk of the VM, whose bytes package check follows through faults.
 
 // The promises.
 const (
 	KeepsImage  = "a VM keeps its image and its kernel"
-	keepsLayer  = "a layer stays with its image until the next successful update"
+	keepsLayer  = "a writable layer stays with its image until the next successful update"
 	keepsVolume = "each VOLUME path has a volume"
 )
 
 func imageOf(s *logv1.VMSpec) string { return bootspec.RootOf(s.GetImage()).GetSource().GetDigest() }
-func layerOf(s *logv1.VMSpec) uint64 { return s.GetImage().GetProgram().GetLayer() }
+func layerOf(s *logv1.VMSpec) uint64 { return s.GetImage().GetProgram().GetWritableLayer() }
 
 func hasLayer(s *logv1.VMSpec, n uint64) bool {
-	return layerOf(s) == n || slices.Contains(s.GetImage().GetProgram().GetKeptLayers(), n)
+	return layerOf(s) == n || slices.Contains(s.GetImage().GetProgram().GetKeptWritableLayers(), n)
 }
 
 // imageChange is an accepted update or rollback.
@@ -33,7 +33,7 @@ type imageChange struct {
 	Require func(ok bool, promise, what string)
 }
 
-// CheckUpdate checks the image, the layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
+// CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
 	was, is, image := c.Old.WrittenSpec.GetContainer(), c.New.WrittenSpec.GetContainer(), imageOf(c.New.Spec)
 	if was == nil || is == nil {
@@ -45,9 +45,9 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 		c.Require(image == imageOf(c.Old.Spec), KeepsImage, "the VM follows its tag without a request")
 	}
 	if layer := layerOf(c.New.Spec); image == imageOf(c.Old.Spec) {
-		c.Require(layer == layerOf(c.Old.Spec), keepsLayer, "the same image has another layer")
+		c.Require(layer == layerOf(c.Old.Spec), keepsLayer, "the same image has another writable layer")
 	} else {
-		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "the new image has an old layer")
+		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "the new image has an old writable layer")
 	}
 	for _, m := range record.ImageMounts(c.Old) {
 		isKept := slices.ContainsFunc(c.New.Spec.Volumes, func(o *logv1.VolumeMount) bool {
@@ -57,7 +57,7 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 	}
 }
 
-// CheckRollback checks the image and the layer. The result is the earlier spec with the layers of the new one.
+// CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
 func (c imageChange) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
 	if c.New.WrittenSpec.GetContainer() == nil || c.Old.Spec.GetImage().GetProgram() == nil || earlier.GetImage().GetProgram() == nil {
 		return earlier
@@ -65,13 +65,13 @@ func (c imageChange) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
 	earlier = logv1.Clone(earlier)
 	had, has := earlier.GetImage().Program, c.New.Spec.GetImage().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
-	c.Require(hasLayer(c.Old.Spec, had.Layer) == (has.Layer == had.Layer), keepsLayer, "the rollback has the wrong layer")
-	had.Layer, had.KeptLayers = has.Layer, has.KeptLayers
+	c.Require(hasLayer(c.Old.Spec, had.WritableLayer) == (has.WritableLayer == had.WritableLayer), keepsLayer, "the rollback has the wrong writable layer")
+	had.WritableLayer, had.KeptWritableLayers = has.WritableLayer, has.KeptWritableLayers
 	return earlier
 }
 
-// CheckKeptLayers checks the layers of the generations that a later rollback can reach.
-func (c imageChange) CheckKeptLayers(history []*logv1.Generation) {
+// CheckKeptWritableLayers checks the writable layers of the generations that a later rollback can reach.
+func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
 	if c.Old.WrittenSpec.GetContainer() == nil || c.New.WrittenSpec.GetContainer() == nil {
 		return
 	}
@@ -80,8 +80,8 @@ func (c imageChange) CheckKeptLayers(history []*logv1.Generation) {
 		st.GetPhase() != logv1.Phase_PHASE_FAILED
 	for _, g := range history {
 		if n := layerOf(g.Spec); imageOf(g.Spec) != "" {
-			c.Require(n != layerOf(next) || imageOf(g.Spec) == imageOf(next), keepsLayer, "a layer is mounted over another image")
-			c.Require(!hasLayer(old, n) || hasLayer(next, n) || n != layerOf(old) && mayHaveWorked, keepsLayer, "a needed layer is dropped")
+			c.Require(n != layerOf(next) || imageOf(g.Spec) == imageOf(next), keepsLayer, "a writable layer is mounted over another image")
+			c.Require(!hasLayer(old, n) || hasLayer(next, n) || n != layerOf(old) && mayHaveWorked, keepsLayer, "a needed writable layer is dropped")
 		}
 	}
 }

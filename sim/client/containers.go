@@ -82,7 +82,7 @@ func (c *client) beginPull(tag string) *logv1.Command_Announce {
 	return &logv1.Command_Announce{Announce: announce}
 }
 
-// drawContainer draws a spec with a container image. Some layers are larger than the disk of a host.
+// drawContainer draws a spec with a container image. Some writable layers are larger than the disk of a host.
 func (c *client) drawContainer(tag string) *logv1.VMSpec {
 	r := c.choice
 	disk := chance.Pick(r, c.w.Machines...).Capacity.GetDiskMib()

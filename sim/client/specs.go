@@ -233,7 +233,7 @@ func drawProgram(s *logv1.VMSpec, name string, mark uint64, mx *Workload) {
 func ProgramImage() *logv1.Image {
 	return &logv1.Image{
 		Kernel: File(FileName(0)), Initrd: File(FileName(0)), Program: &logv1.Program{Argv: []string{"serve"}},
-		Disks: []*logv1.Disk{{Name: "root", Source: File(FileName(0)), ReadOnly: true}, {Name: "layer", SizeMib: 64}},
+		Disks: []*logv1.Disk{{Name: "root", Source: File(FileName(0)), ReadOnly: true}, {Name: "writable-layer", SizeMib: 64}},
 	}
 }
 

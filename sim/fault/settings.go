@@ -21,7 +21,7 @@ import (
 type Settle struct {
 	Lease, Renew, Long, Kill time.Duration
 	Drift, Overcommit        int
-	Layers                   int           // the overcommit of the writable layers of container images
+	DiskOvercommit           int           // the overcommit of the writable layers of container images
 	MaxVM                    time.Duration // the limit for the lease in a spec
 }
 
@@ -38,7 +38,7 @@ func (Settle) draw(d drawer) Fault {
 		f.Drift = 100_000 + 10_000*d.IntN(10)
 	case 2:
 		f.Overcommit = 1000 * (1 + d.IntN(8))
-		f.Layers = 1000 * (2 + d.IntN(8))
+		f.DiskOvercommit = 1000 * (2 + d.IntN(8))
 	case 3:
 		f.MaxVM = time.Duration(chance.Uniform(d.Rand, 30, 120)) * time.Second
 	}
@@ -52,9 +52,9 @@ func (f Settle) inject(w *target) bool {
 	given := &logv1.Settings{
 		MaxVmLeaseMs: uint32(f.MaxVM.Milliseconds()),
 		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
-		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
-		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.Layers / 10), // any values that vary
-		ServerAbsenceMs: uint32(f.Layers * 5),
+		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), DiskOvercommitMilli: uint32(f.DiskOvercommit),
+		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.DiskOvercommit / 10), // any values that vary
+		ServerAbsenceMs: uint32(f.DiskOvercommit * 5),
 		CatchUpMib:      uint32(f.Overcommit / 100), CopyAbsenceMs: uint32(f.MaxVM.Milliseconds()), DefaultCopies: uint32(f.Drift / 100_000),
 	}
 	next, err := record.MergeSettings(w.Settings, given)

@@ -80,9 +80,9 @@ const (
 	asked        = "what is accounted is what was asked"
 	oneImage     = "a tag names one image"
 	keepsTag     = "a tag changes only on request"
-	keepsLayer   = "a layer stays with its image until the next successful update"
+	keepsLayer   = "a writable layer stays with its image until the next successful update"
 	keepsImage   = "a VM keeps its image and its kernel"
-	layerCounts  = "a layer counts with the overcommit factor"
+	layerCounts  = "a writable layer counts with the overcommit factor"
 	pathVolume   = "each VOLUME path has a volume"
 	// Promises that stories exercise.
 	handed  = "a guest never continues after its hand-over"

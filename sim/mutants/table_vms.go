@@ -179,11 +179,11 @@ var vmBugs = []Mutant{
 		Caught: []string{keepsImage}, Harder: sim.Containers,
 	},
 	{
-		Name: "FailedUpdateDropsLayer", What: "an update that has not worked counts as a success, so a needed layer is deleted",
+		Name: "FailedUpdateDropsWritableLayer", What: "an update that has not worked counts as a success, so a needed writable layer is deleted",
 		Caught: []string{keepsLayer}, Harder: sim.Containers,
 	},
 	{
-		Name: "RollbackGetsNewLayer", What: "a rollback returns to the old image with an empty layer",
+		Name: "RollbackGetsNewWritableLayer", What: "a rollback returns to the old image with an empty writable layer",
 		Caught: []string{keepsLayer}, Harder: sim.Containers,
 	},
 	{
@@ -191,11 +191,11 @@ var vmBugs = []Mutant{
 		Caught: []string{refusals.Refused, needs}, Harder: sim.Containers,
 	},
 	{
-		Name: "LayerCountedInFull", What: "a writable layer reserves its whole size",
+		Name: "WritableLayerCountedInFull", What: "a writable layer reserves its whole size",
 		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
 	},
 	{
-		Name: "LayerDoesNotWait", What: "a VM with a writable layer is replaced when its host is lost",
+		Name: "WritableLayerDoesNotWait", What: "a VM with a writable layer is replaced when its host is lost",
 		Caught: []string{volumes, newestBytes}, Harder: sim.Containers,
 	},
 	{

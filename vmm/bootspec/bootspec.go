@@ -9,10 +9,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The disks of a VM with a program, by their names: the guest mounts LayerDisk over RootDisk.
+// The disks of a VM with a program, by their names: the guest mounts WritableLayerDisk over RootDisk.
 const (
-	RootDisk  = "root"
-	LayerDisk = "layer"
+	RootDisk          = "root"
+	WritableLayerDisk = "writable-layer"
 	// ModulesDisk is optional, and has the kernel's modules.
 	ModulesDisk = "kernel-modules"
 )
@@ -46,11 +46,11 @@ func KernelFiles(k *logv1.GuestKernel) []*logv1.Artifact {
 	return []*logv1.Artifact{k.Kernel, k.Initrd, k.Modules}
 }
 
-// LayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
+// WritableLayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
 // hosts overcommit this space.
-func LayerMiB(i *logv1.Image) (mib uint64) {
+func WritableLayerMiB(i *logv1.Image) (mib uint64) {
 	for _, d := range i.GetDisks() {
-		if i.GetProgram() != nil && d.GetName() == LayerDisk && d.GetSource() == nil {
+		if i.GetProgram() != nil && d.GetName() == WritableLayerDisk && d.GetSource() == nil {
 			mib += d.GetSizeMib()
 		}
 	}

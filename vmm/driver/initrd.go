@@ -68,7 +68,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 	c := &container.Config{
 		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, KeepInput: p.KeepInput,
 		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs) * time.Millisecond, AwaitSecrets: len(spec.Secrets) > 0,
-		Layers: append([]uint64{p.Layer}, p.KeptLayers...),
+		WritableLayers: append([]uint64{p.WritableLayer}, p.KeptWritableLayers...),
 	}
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
 		c.Env = append(c.Env, k+"="+p.Env[k])

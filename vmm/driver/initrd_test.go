@@ -63,7 +63,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	}
 	want := container.Config{Hostname: "web", Argv: []string{"nginx", "-g", "daemon off;"}, Env: []string{"A=1", "B=2"}, User: "www", Mounts: []container.Mount{
 		{Share: "www", Path: "/www"}, {Disk: "data", Path: "/data"}, {Disk: "logs", Path: "/data/logs", ReadOnly: true},
-	}, Layers: []uint64{0}}
+	}, WritableLayers: []uint64{0}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("the guest gets\n%+v, want\n%+v", got, want)
 	}

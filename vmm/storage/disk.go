@@ -61,7 +61,7 @@ func CheckSpaceForImage(state string, image *logv1.Image) error {
 	if len(image.Disks) == 0 {
 		return nil
 	}
-	need := -int64(bootspec.LayerMiB(image)) << 20
+	need := -int64(bootspec.WritableLayerMiB(image)) << 20
 	for _, d := range image.Disks {
 		need += max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))
 	}
@@ -77,9 +77,9 @@ func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *log
 	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
 }
 
-// CreateLayer is CreateDisk for a writable layer. A new layer gets its file system here, which is faster than in a guest.
-func CreateLayer(ctx context.Context, state string, d *logv1.Disk) error {
-	return createDiskAt(ctx, nil, DiskPath(state, d.Name), d, container.FormatLayer)
+// CreateWritableLayer is CreateDisk for a writable layer. A new layer gets its file system here, which is faster than in a guest.
+func CreateWritableLayer(ctx context.Context, state string, d *logv1.Disk) error {
+	return createDiskAt(ctx, nil, DiskPath(state, d.Name), d, container.FormatWritableLayer)
 }
 
 // RenewDisk is CreateDisk for a read-only disk whose source can change. A copy of another source is replaced.

@@ -162,7 +162,7 @@ func TestRunGivesCopiesToNewVolumes(t *testing.T) {
 	c.addImage()
 	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
 	c.want("volume list", `\ANAME +SIZE +COPIES +USED BY.*\npgdata +20Gi +n1 \(writer\), n2 +db .*\n\z`)
-	c.want("disk list", `^db +layer +n1 \(writer\), n2 +ready`)
+	c.want("disk list", `^db +writable-layer +n1 \(writer\), n2 +ready`)
 }
 
 func TestUpdateOfCopiesAsksForOneRestart(t *testing.T) {

@@ -170,7 +170,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 }
 
 // The own disk of a VM with copies is in a volume, which QEMU reaches through the block server.
-// The disk has the size of a container's layer, and is nearly all holes.
+// The disk has the size of a container's writable layer, and is nearly all holes.
 func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	guestFiles(t)

@@ -22,7 +22,7 @@ func TestBadInputIsRejected(t *testing.T) {
 	sleep := []string{"--process", "--", "/bin/sleep", "1000"}
 	with := func(a ...string) []string { return append(append([]string{"vm", "create"}, a...), sleep...) }
 
-	for _, name := range []string{"_web", "-web", "web.layer.1-2", "we b", "web/..", "../web", "wéb", "web\n", "$(reboot)", "'; drop",
+	for _, name := range []string{"_web", "-web", "web.writable-layer.1-2", "we b", "web/..", "../web", "wéb", "web\n", "$(reboot)", "'; drop",
 		strings.Repeat("a", 64), "..", ".", "%2e", `a"b`, "a\\b", "a\x1b[2Jb"} {
 		r := c.Fails(failure.ExitUsage, nil, append([]string{"vm", "create", "--process", "--", name}, sleep[2:]...)...)
 		if strings.Contains(r.err, "\x1b[2J") {

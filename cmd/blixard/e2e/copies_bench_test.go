@@ -59,7 +59,7 @@ func BenchmarkCopies(b *testing.B) {
 		}
 	}
 	if events := o.Must("events"); strings.Count(events, "CopyAdded") != 2 || strings.Contains(events, "CopyDropped") {
-		b.Errorf("the copies of the volume and of the layer were not in sync all the time:\n%s", events)
+		b.Errorf("the copies of the volume and of the writable layer were not in sync all the time:\n%s", events)
 	}
 	b.Logf("load average: %s", orPanic(os.ReadFile("/proc/loadavg")))
 }

@@ -12,7 +12,7 @@ import (
 
 // This file has those of copyFaults in which a disk or a link misbehaves.
 
-// truncateAnyCopy empties the file of the volume or of the layer on a host.
+// truncateAnyCopy empties the file of the volume or of the writable layer on a host.
 func (d *database) truncateAnyCopy(n *Node) {
 	files := orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "volumes", "*", blockserver.DiskFile)))
 	n.must(os.Truncate(files[d.random.IntN(len(files))], 0))

@@ -468,7 +468,7 @@ func (d *database) checkFiles() {
 		for _, n := range []*Node{d.writer, d.mirror} {
 			file := n.DataDir + strings.TrimPrefix(disk, d.writer.DataDir)
 			sums[hashDisk(d.t.Context(), file)] = true
-			// A guest syncs its root at the end, and does not unmount it. So the journal of a layer is replayed first.
+			// A guest syncs its root at the end, and does not unmount it. So the journal of a writable layer is replayed first.
 			for _, flags := range [][]string{{"e2fsck", "-p", "-E", "journal_only"}, {"e2fsck", "-f", "-n"}} {
 				if _, err := runTool(append(flags, file)...); err != nil {
 					d.t.Error(err)
@@ -480,7 +480,7 @@ func (d *database) checkFiles() {
 		}
 	}
 	if len(disks) != 2 {
-		d.t.Errorf("the writer has the disks %q, want the volume and the layer", disks)
+		d.t.Errorf("the writer has the disks %q, want the volume and the writable layer", disks)
 	}
 }
 

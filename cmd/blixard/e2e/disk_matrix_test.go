@@ -157,7 +157,7 @@ var harmless = map[string]string{
 var specFields = map[string][]string{
 	"image": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
-	"container": {"own-disk", "raw-volume"}, // its layer, and its VOLUME paths
+	"container": {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
 	"copies":    {"disk-with-copies", "volume-with-copies"},
 	"shares":    {}, // host directories, which Blixard neither creates nor deletes
 }

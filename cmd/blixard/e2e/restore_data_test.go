@@ -92,7 +92,7 @@ func TestRestoredVMKeepsItsNames(t *testing.T) {
 
 	other.Must("vm", "restore", file)
 	other.expectOutput(`^content\n$`, "exec", "db", "cat", "/srv/file")
-	other.expectOutput(`^db-image-volume-0\ndb-layer\ndbdata\n$`, "volume", "list", "-o", "name")
+	other.expectOutput(`^db-image-volume-0\ndb-writable-layer\ndbdata\n$`, "volume", "list", "-o", "name")
 	other.expectOutput(`^`+image+`\n$`, "ps", "--format", "{{.Image}}")
 	other.expectOutput(`^ran\n$`, "run", "--rm", "--pull", "never", image, "echo", "ran")
 
@@ -101,6 +101,6 @@ func TestRestoredVMKeepsItsNames(t *testing.T) {
 	other.Must("stop", "db")
 	other.Must("vm", "restore", file, "--name", "db2")
 	other.Must("vm", "restore", file, "--name", "db3", "--volume", "dbdata=third")
-	other.expectOutput(`(?s)db2-dbdata\ndb2-image-volume-0\ndb2-layer\ndb3-image-volume-0\ndb3-layer\ndbdata\nthird\n$`, "volume", "list", "-o", "name")
+	other.expectOutput(`(?s)db2-dbdata\ndb2-image-volume-0\ndb2-writable-layer\ndb3-image-volume-0\ndb3-writable-layer\ndbdata\nthird\n$`, "volume", "list", "-o", "name")
 	other.expectOutput(`^(`+image+`\n){2}$`, "ps", "--format", "{{.Image}}")
 }

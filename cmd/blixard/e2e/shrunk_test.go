@@ -88,7 +88,7 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	// A writable layer.
 	c.Must("stop", "db")
 	c.Must("vm", "update", "db", "--detach", "data")
-	_, putBack = shortenFile(t, host, "vms", "*", "disks", "layer.raw")
+	_, putBack = shortenFile(t, host, "vms", "*", "disks", "writable-layer.raw")
 	wantFailure(c, cause, "vm", "backup", "db", backup)
 	wantFailure(c, cause, "start", "db")
 	c.AwaitOutput("DiskMissing", "events")
@@ -99,17 +99,17 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 
 	// A snapshot.
 	c.Must("snapshot", "create", "db", "saved")
-	shortenFile(t, host, "snapshots", "*", "disks", "layer.raw")
+	shortenFile(t, host, "snapshots", "*", "disks", "writable-layer.raw")
 	wantFailure(c, "the snapshot is damaged", "vm", "backup", "db", backup, "--snapshot", "saved")
 	wantFailure(c, "the snapshot is damaged", "vm", "clone", "saved", "clone")
 	c.Must("rm", "-f", "clone")
 
-	// The user gives the layer up, and its rest is kept.
+	// The user gives the writable layer up, and its rest is kept.
 	c.Must("stop", "db")
-	shortenFile(t, host, "vms", "*", "disks", "layer.raw")
-	wantFailure(c, "--new-disks layer", "start", "db")
-	c.Await("db", time.Minute, "lacks its layer", func(vm *logv1.VM, _ string) bool { return vm.Disks[0].Missing != "" })
-	c.Must("--yes", "vm", "start", "db", "--new-disks", "layer")
+	shortenFile(t, host, "vms", "*", "disks", "writable-layer.raw")
+	wantFailure(c, "--new-disks writable-layer", "start", "db")
+	c.Await("db", time.Minute, "lacks its writable layer", func(vm *logv1.VM, _ string) bool { return vm.Disks[0].Missing != "" })
+	c.Must("--yes", "vm", "start", "db", "--new-disks", "writable-layer")
 	c.expectOutput(`^$`, "exec", "db", "ls", "/srv")
 	left := orPanic(filepath.Glob(filepath.Join(host, "orphaned", "*", "data")))
 	if len(left) != 1 {

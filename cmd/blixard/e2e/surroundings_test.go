@@ -150,7 +150,7 @@ func checkFlagsAndVolumeAfterCrash(c *Cluster, image string) {
 	}
 }
 
-func TestFullLayerCanBeCleanedUp(t *testing.T) {
+func TestFullWritableLayerCanBeCleanedUp(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("seeded", seededImage())

@@ -67,7 +67,7 @@ func checkOwnIdentities(c *Cluster, image string) {
 			seen[v] = true
 		}
 	}
-	c.expectOutput(`^root 1 \d+ write back\nlayer 0 41943040 write back\n`, "exec", "a", "sh", "-c",
+	c.expectOutput(`^root 1 \d+ write back\nwritable-layer 0 41943040 write back\n`, "exec", "a", "sh", "-c",
 		`for d in /sys/block/vd*; do echo $(cat $d/serial) $(cat $d/ro $d/size $d/queue/write_cache); done`)
 	c.expectOutput(`^50000\n50000\n$`, "exec", "a", "cat", "/proc/1/timerslack_ns", "/proc/self/timerslack_ns") // the agent has another
 	c.Must("stop", "a")

@@ -267,7 +267,7 @@ type Settings struct {
 	EndTime *durationpb.Duration `protobuf:"bytes,10,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// How much larger volumes and the writable layers of container images may be than the
 	// host's disk (default 10).
-	LayerOvercommit float64 `protobuf:"fixed64,11,opt,name=layer_overcommit,json=layerOvercommit,proto3" json:"layer_overcommit,omitempty"`
+	DiskOvercommit float64 `protobuf:"fixed64,11,opt,name=disk_overcommit,json=diskOvercommit,proto3" json:"disk_overcommit,omitempty"`
 	// The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
 	MaxVmLease *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`
 	// Guests reach no private address outside their network, and no subnet of a host (default false).
@@ -388,9 +388,9 @@ func (x *Settings) GetEndTime() *durationpb.Duration {
 	return nil
 }
 
-func (x *Settings) GetLayerOvercommit() float64 {
+func (x *Settings) GetDiskOvercommit() float64 {
 	if x != nil {
-		return x.LayerOvercommit
+		return x.DiskOvercommit
 	}
 	return 0
 }
@@ -1616,7 +1616,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
 	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12#\n" +
 	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x12\x1c\n" +
-	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xf8\a\n" +
+	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xf6\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1629,8 +1629,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x05level\x18\b \x01(\rR\x05level\x12<\n" +
 	"\freplace_time\x18\t \x01(\v2\x19.google.protobuf.DurationR\vreplaceTime\x124\n" +
 	"\bend_time\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\aendTime\x12)\n" +
-	"\x10layer_overcommit\x18\v \x01(\x01R\x0flayerOvercommit\x12;\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\aendTime\x12'\n" +
+	"\x0fdisk_overcommit\x18\v \x01(\x01R\x0ediskOvercommit\x12;\n" +
 	"\fmax_vm_lease\x18\f \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"maxVmLease\x12 \n" +
 	"\tblock_lan\x18\r \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +

@@ -906,7 +906,7 @@ func (x *ImageRef) GetSizeBytes() uint64 {
 
 // ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
 // looked up when the VM is created, and when an update changes it. VM.effective_spec has the result:
-// a BootImage with a Program. Another image gets a new, empty layer.
+// a BootImage with a Program. Another image gets a new, empty writable layer.
 type ContainerImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Such as nginx:1.29, or sha256:DIGEST for the digest of the image in the cluster.
@@ -1116,7 +1116,7 @@ func (x *MountedFiles) GetMountPoint() string {
 }
 
 // Program is what Blixard's agent starts in the guest. The disk named root is its root file
-// system, and the disk named layer stores all changes to it.
+// system, and the disk named writable-layer stores all changes to it.
 type Program struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The program and its arguments, at most 256.
@@ -1138,13 +1138,13 @@ type Program struct {
 	KeepInput bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	// The name of the container image that the program is from. It is only shown.
 	Image string `protobuf:"bytes,70,opt,name=image,proto3" json:"image,omitempty"`
-	// The layer that the program writes. The disk named layer can hold several, and a missing one begins empty.
-	Layer uint64 `protobuf:"varint,71,opt,name=layer,proto3" json:"layer,omitempty"`
-	// Other layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
+	// The writable layer that the program writes. The disk named writable-layer can hold several, and a missing one begins empty.
+	WritableLayer uint64 `protobuf:"varint,71,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
+	// Other writable layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
 	// with a lower number than one of these or its own.
-	KeptLayers    []uint64 `protobuf:"varint,72,rep,packed,name=kept_layers,json=keptLayers,proto3" json:"kept_layers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeptWritableLayers []uint64 `protobuf:"varint,72,rep,packed,name=kept_writable_layers,json=keptWritableLayers,proto3" json:"kept_writable_layers,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Program) Reset() {
@@ -1247,16 +1247,16 @@ func (x *Program) GetImage() string {
 	return ""
 }
 
-func (x *Program) GetLayer() uint64 {
+func (x *Program) GetWritableLayer() uint64 {
 	if x != nil {
-		return x.Layer
+		return x.WritableLayer
 	}
 	return 0
 }
 
-func (x *Program) GetKeptLayers() []uint64 {
+func (x *Program) GetKeptWritableLayers() []uint64 {
 	if x != nil {
-		return x.KeptLayers
+		return x.KeptWritableLayers
 	}
 	return nil
 }
@@ -3529,7 +3529,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\fMountedFiles\x12,\n" +
 	"\x06source\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06source\x12\x1f\n" +
 	"\vmount_point\x18\x02 \x01(\tR\n" +
-	"mountPoint\"\xb8\x03\n" +
+	"mountPoint\"\xda\x03\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x12.\n" +
 	"\x03env\x18\x02 \x03(\v2\x1c.blixard.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -3544,10 +3544,9 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1d\n" +
 	"\n" +
 	"keep_input\x18+ \x01(\bR\tkeepInput\x12\x14\n" +
-	"\x05image\x18F \x01(\tR\x05image\x12\x14\n" +
-	"\x05layer\x18G \x01(\x04R\x05layer\x12\x1f\n" +
-	"\vkept_layers\x18H \x03(\x04R\n" +
-	"keptLayers\x1a6\n" +
+	"\x05image\x18F \x01(\tR\x05image\x12%\n" +
+	"\x0ewritable_layer\x18G \x01(\x04R\rwritableLayer\x120\n" +
+	"\x14kept_writable_layers\x18H \x03(\x04R\x12keptWritableLayers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xf6\x03\n" +

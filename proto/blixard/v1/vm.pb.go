@@ -3430,8 +3430,8 @@ type VMGeneration struct {
 	Build       *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
 	// As VM.effective_spec. Only set for the generation with which the VM was last started.
 	EffectiveSpec *VMSpec `protobuf:"bytes,5,opt,name=effective_spec,json=effectiveSpec,proto3" json:"effective_spec,omitempty"`
-	// As Program.layer. A rollback to a generation with another layer hides the files of the present one.
-	Layer         uint64 `protobuf:"varint,6,opt,name=layer,proto3" json:"layer,omitempty"`
+	// As Program.writable_layer. A rollback to a generation with another writable layer hides the files of the present one.
+	WritableLayer uint64 `protobuf:"varint,6,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3508,9 +3508,9 @@ func (x *VMGeneration) GetEffectiveSpec() *VMSpec {
 	return nil
 }
 
-func (x *VMGeneration) GetLayer() uint64 {
+func (x *VMGeneration) GetWritableLayer() uint64 {
 	if x != nil {
-		return x.Layer
+		return x.WritableLayer
 	}
 	return 0
 }
@@ -4492,7 +4492,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"W\n" +
 	"\x19ListVMGenerationsResponse\x12:\n" +
-	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xad\x02\n" +
+	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xbe\x02\n" +
 	"\fVMGeneration\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
@@ -4501,8 +4501,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\bpackages\x18\x14 \x03(\tR\bpackages\x12=\n" +
 	"\freplace_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12)\n" +
 	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x129\n" +
-	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\x12\x14\n" +
-	"\x05layer\x18\x06 \x01(\x04R\x05layer\"Y\n" +
+	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\x12%\n" +
+	"\x0ewritable_layer\x18\x06 \x01(\x04R\rwritableLayer\"Y\n" +
 	"\x10ExplainVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1b\n" +

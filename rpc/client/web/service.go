@@ -48,7 +48,7 @@ func (s *service) ListSpecs(ctx context.Context, req *webv1.ListSpecsRequest) (*
 			return nil, err
 		}
 		res.Specs = append(res.Specs, &webv1.Spec{
-			Generation: g.Generation, ReplaceTime: g.ReplaceTime, Yaml: string(yaml), Fields: specfile.Flatten(g.Spec), Layer: g.Layer,
+			Generation: g.Generation, ReplaceTime: g.ReplaceTime, Yaml: string(yaml), Fields: specfile.Flatten(g.Spec), WritableLayer: g.WritableLayer,
 		})
 	}
 	return res, nil

@@ -111,7 +111,7 @@ func isDown(vm *blixardv1.VM) bool {
 // isNix reports whether the host builds a spec.
 func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.GetNixos() != nil }
 
-// hasOwnData reports whether the deletion of a VM would delete more than the layer of a container image.
+// hasOwnData reports whether the deletion of a VM would delete more than the writable layer of a container image.
 func hasOwnData(spec *blixardv1.VMSpec) bool {
 	return spec.GetFlake() != nil && !spec.GetFlake().GetConfig().GetStateless() ||
 		slices.ContainsFunc(spec.GetNixos().GetDisks(), func(d *blixardv1.NixosDisk) bool { return !d.ReadOnly }) ||

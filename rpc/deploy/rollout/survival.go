@@ -41,7 +41,7 @@ func (p *Plan) setSurvival(c *Change) {
 	}
 }
 
-// whyBound returns why neither copies nor a new layer let a VM start on another host, or "".
+// whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "".
 func (p *Plan) whyBound(c *Change) string {
 	spec, config := c.Spec, c.Spec.GetFlake().GetConfig()
 	readOnly := find(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.ReadOnly })
@@ -100,7 +100,7 @@ func (p *Plan) noteSurvival() {
 		} else if c.copies() > 1 {
 			note = fmt.Sprintf("survives the loss of a host: its data have %d copies", c.copies())
 		} else if c.Spec.GetImage() != nil {
-			note = "survives the loss of a host: it starts elsewhere with a new layer"
+			note = "survives the loss of a host: it starts elsewhere with a new writable layer"
 		}
 		p.Notes = append(p.Notes, g.Name+" "+note+".")
 	}

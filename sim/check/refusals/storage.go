@@ -24,7 +24,7 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.must(text.VolumeStillDeleting, v.GetDeleting())
 		p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopies()))
 		needsHost := op.Host == "" && op.Written
-		mib := fit.ReservedMiB(&logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.LayerOvercommitMilli}, op.Spec.GetSizeMib())
+		mib := fit.ReservedMiB(&logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.DiskOvercommitMilli}, op.Spec.GetSizeMib())
 		p.must(text.NoRoomForVolume, needsHost && !newest.Any(p.Records, func(n *logv1.Node) bool { return takesVMs(n) && mib <= freeMiB(n) }))
 		if p.may(text.NoRoomForVolume, needsHost && op.Beside != nil); op.Host != "" {
 			n := p.node(op.Host)

@@ -4,7 +4,7 @@
 // it breaks, and learns of changes through events. The session supports everything optional: balloons,
 // snapshots and live migration. The session also acts on its own in three cases:
 //   - While the guest boots, it repeats a press of the power button (button.go).
-//   - The session pauses a guest while the host's disk is full, and resumes it afterwards (layer.go).
+//   - The session pauses a guest while the host's disk is full, and resumes it afterwards (space.go).
 //   - The session resets an emulated guest that hangs without a timer (timer.go).
 //
 // Package microvm uses [Attach] and the functions in device.go for the QEMU of a Nix runner.

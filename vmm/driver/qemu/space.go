@@ -26,7 +26,7 @@ const sparseFile = "sparse"
 func listSparseDisks(b driver.Boot) error {
 	var paths []string
 	for _, d := range b.Disks {
-		isLayer := b.Program && d.Name == bootspec.LayerDisk
+		isLayer := b.Program && d.Name == bootspec.WritableLayerDisk
 		if (isLayer || !isOwnDisk(b, d)) && !d.ReadOnly {
 			paths = append(paths, d.Path)
 		}
@@ -52,7 +52,7 @@ func (s *Session) measureSparseDisks() (bytes int64) {
 	return bytes
 }
 
-// guardSpace pauses a guest whose layer or volume grows while the disk of the host is nearly full. These
+// guardSpace pauses a guest whose writable layer or volume grows while the disk of the host is nearly full. These
 // are overcommitted, so they must not use the space that other disks and the daemon need. See
 // resumeIfSpace for the reverse.
 func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
@@ -77,7 +77,7 @@ func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
 	s.mu.Unlock()
 	if !exempt {
 		err := control{c}.Pause(ctx)
-		s.log.Warn("pausing a VM, because its layer or volume grows and the disk of the host is nearly full",
+		s.log.Warn("pausing a VM, because its writable layer or volume grows and the disk of the host is nearly full",
 			"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
 	}
 }

@@ -12,7 +12,7 @@ func TestFindDiskBySerialOrPosition(t *testing.T) {
 		{"", "data", "vda"},
 		{"", "other", ""},
 		{DisksParam([]string{"root", "data"}), "data", "vdb"},
-		{DisksParam([]string{"layer"}), "root", ""},
+		{DisksParam([]string{"writable-layer"}), "root", ""},
 		{DisksParam([]string{"a", "b", "c"}), "c", ""},
 		{"blixard.disks=" + strings.Repeat("x,", 26) + "last", "last", "vdaa"},
 	} {

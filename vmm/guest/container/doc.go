@@ -4,7 +4,7 @@
 // blixard/program.json: a Config. The root directory of the program is an overlay:
 //
 //	/blixard/root     what the program sees
-//	/blixard/layer    the disk "layer": ext4, with all that the program writes
+//	/blixard/layer    the disk "writable-layer": ext4, with all that the program writes
 //	/blixard/image    the disk "root": EROFS, read-only
 //
 // The agent and the kernel's modules are in /dev/.blixard, where the kernel finds them after the change of the root.
@@ -53,8 +53,8 @@ type Config struct {
 	// AwaitClient delays the start of the program until a client attaches, at most a minute.
 	AwaitClient bool    `json:"await_client,omitempty"`
 	Mounts      []Mount `json:"mounts,omitempty"`
-	// Layers has the number of the writable layer, and then those of the layers that are kept for a rollback (default: 0).
-	Layers []uint64 `json:"layers,omitempty"`
+	// WritableLayers has the number of the writable layer, and then those of the layers that are kept for a rollback (default: 0).
+	WritableLayers []uint64 `json:"writable_layers,omitempty"`
 	// AwaitSecrets delays the start of the program until the host has sent its secrets. This file is on the host's disk, so it has none.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.

@@ -25,7 +25,7 @@ import (
 //go:embed empty.ext4.gz
 var empty []byte
 
-// emptyLayer is like empty, with the default size of a layer. The command for it also has '-i 16384 -d DIR'.
+// emptyLayer is like empty, with the default size of a writable layer. The command for it also has '-i 16384 -d DIR'.
 // DIR has the directory work, and spareDir with its files.
 //
 //go:embed layer.ext4.gz
@@ -45,8 +45,8 @@ func gunzip(packed []byte) ([]byte, error) {
 	return io.ReadAll(z)
 }
 
-// FormatLayer writes a file system to the new file of a writable layer, on the host. A guest formats a small layer itself.
-func FormatLayer(disk io.WriterAt, size int64) error {
+// FormatWritableLayer writes a file system to the new file of a writable layer, on the host. A guest formats a small layer itself.
+func FormatWritableLayer(disk io.WriterAt, size int64) error {
 	if size < emptyLayerBytes {
 		return nil
 	}
@@ -171,7 +171,7 @@ func isClean(device string) bool {
 		le.Uint32(super[features:])&needsRecovery == 0 && le.Uint32(super[lastOrphan:]) == 0
 }
 
-// An overlay creates some files when it is mounted. On a full layer it would become read-only, and nothing could be deleted
+// An overlay creates some files when it is mounted. On a full writable layer it would become read-only, and nothing could be deleted
 // again. So the start of a guest may use blocks and inodes that its program can't get.
 const (
 	spareDir    = "spare"

@@ -93,13 +93,13 @@ func TestInterruptedFormatIsRepeated(t *testing.T) {
 	}
 }
 
-func TestHostFormatsValidLayer(t *testing.T) {
+func TestHostFormatsValidWritableLayer(t *testing.T) {
 	f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := errors.Join(f.Truncate(emptyLayerBytes), FormatLayer(f, emptyLayerBytes)); err != nil || !fillsDisk(f) {
+	if err := errors.Join(f.Truncate(emptyLayerBytes), FormatWritableLayer(f, emptyLayerBytes)); err != nil || !fillsDisk(f) {
 		t.Fatalf("the file system does not fill its disk: %v", err)
 	}
 	if f.Truncate(emptyLayerBytes + 1<<30); fillsDisk(f) {

@@ -19,9 +19,9 @@ import (
 
 // The names of the disks with the image, the writable layer and the kernel's modules.
 const (
-	imageDisk   = "root"
-	layerDisk   = "layer"
-	modulesDisk = "kernel-modules"
+	imageDisk         = "root"
+	writableLayerDisk = "writable-layer"
+	modulesDisk       = "kernel-modules"
 )
 
 const (
@@ -41,7 +41,7 @@ const (
 // sees. Enter reports whether the writable layer was used by an earlier start. Problems that need not
 // stop the program go to warn: a VM must start, so that its user can repair it.
 func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used bool, err error) {
-	layer, err := findDisk(p, layerDisk)
+	layer, err := findDisk(p, writableLayerDisk)
 	if err != nil {
 		return false, err
 	}
@@ -82,7 +82,7 @@ func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
 		if m.Disk == "" || m.Content || !isNested || slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return o.Path == m.Path }) {
 			continue
 		}
-		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full layer must start
+		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full writable layer must start
 		if tree, err := unix.OpenTree(unix.AT_FDCWD, m.Path+"/", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC); err == nil {
 			defer unix.Close(tree)
 			hidden[i] = tree
@@ -106,8 +106,8 @@ func remountRoot(flags uintptr) error {
 	return os.NewSyscallError("remount the root directory", unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_BIND|flags, ""))
 }
 
-// Layer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
-func (c *Config) Layer() *os.File { return c.layer }
+// WritableLayer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
+func (c *Config) WritableLayer() *os.File { return c.layer }
 
 // Leave writes all data to the disks. The volumes are unmounted, because a read-only disk can't
 // replay a journal.
@@ -130,7 +130,7 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 		return false, err
 	}
 	releaseReserve(layer, layerDir)
-	upper, work := chooseLayer(layerDir, c.Layers, warn)
+	upper, work := chooseWritableLayer(layerDir, c.WritableLayers, warn)
 	_, err = os.Stat(upper)
 	used = err == nil
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
@@ -139,9 +139,9 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 	return used, mountAt("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
 }
 
-// chooseLayer returns the directories of the first of some layers on a disk, and deletes the older layers that are not
+// chooseWritableLayer returns the directories of the first of some writable layers on a disk, and deletes the older layers that are not
 // among them. A newer one stays: the cluster was restored from a backup that does not know it.
-func chooseLayer(disk string, layers []uint64, warn func(error)) (upper, work string) {
+func chooseWritableLayer(disk string, layers []uint64, warn func(error)) (upper, work string) {
 	if len(layers) == 0 {
 		layers = []uint64{0}
 	}
@@ -152,10 +152,10 @@ func chooseLayer(disk string, layers []uint64, warn func(error)) (upper, work st
 		case err != nil || kind != "upper" && kind != "work" || slices.Contains(layers, n):
 		case n < slices.Max(layers):
 			if err := os.RemoveAll(filepath.Join(disk, e.Name())); err != nil {
-				warn(fmt.Errorf("delete an old layer: %w", err))
+				warn(fmt.Errorf("delete an old writable layer: %w", err))
 			}
 		case kind == "upper":
-			warn(fmt.Errorf("the layer %d is newer than the spec of the VM, so its files are not visible", n))
+			warn(fmt.Errorf("the writable layer %d is newer than the spec of the VM, so its files are not visible", n))
 		}
 	}
 	suffix := strings.TrimSuffix(fmt.Sprint("-", layers[0]), "-0")

@@ -53,7 +53,7 @@ func (c *Config) RunsSystemd() bool {
 	return name == "init" || name == "systemd"
 }
 
-// drawMachineID gives a new layer its own machine-id(5). At its first boot, systemd draws the id itself.
+// drawMachineID gives a new writable layer its own machine-id(5). At its first boot, systemd draws the id itself.
 func (c *Config) drawMachineID(used bool) error {
 	const name = "/etc/machine-id"
 	old, err := os.ReadFile(name)

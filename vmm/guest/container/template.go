@@ -78,7 +78,7 @@ func (d Disk) adopt(device string) error {
 // scanPartitions reads the partition tables of the disks that the program gets as devices, as a boot does.
 func (c *Config) scanPartitions() {
 	for name, device := range knownDisks {
-		if name == imageDisk || name == layerDisk || name == modulesDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
+		if name == imageDisk || name == writableLayerDisk || name == modulesDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
 			continue
 		}
 		if f, err := os.Open(device); err == nil {

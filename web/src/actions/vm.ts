@@ -135,7 +135,7 @@ const rebuild = (vm: VM) =>
     run: ({ restart }) => api.vm.buildVM({ ...identity(vm), refresh: true, restart: !!restart }),
   });
 
-export const rollBack = (vm: VM, generation: number, changesLayer: boolean) =>
+export const rollBack = (vm: VM, generation: number, changesWritableLayer: boolean) =>
   action({
     verb: "Roll back",
     object: `${vm.name} to generation ${generation}`,
@@ -143,7 +143,7 @@ export const rollBack = (vm: VM, generation: number, changesLayer: boolean) =>
     role: editorOf(vm),
     effect: "The earlier spec takes effect at the next start.",
     risk: () =>
-      changesLayer
+      changesWritableLayer
         ? "That generation does not use the current writable layer. The files in this layer will not be visible."
         : "",
     fields: { restart: restartField },

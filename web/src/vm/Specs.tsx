@@ -34,7 +34,7 @@ export function Specs({ vm }: { vm: VM }) {
 const hasImage = (spec?: Spec) => !!spec?.fields["image.reference"];
 
 function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previous?: Spec; newest?: Spec }) {
-  const changesLayer = hasImage(newest) && (!hasImage(spec) || spec.layer !== newest?.layer);
+  const changesWritableLayer = hasImage(newest) && (!hasImage(spec) || spec.writableLayer !== newest?.writableLayer);
   return (
     <div class="panel stack">
       <div class="title-row">
@@ -43,7 +43,7 @@ function Generation({ vm, spec, previous, newest }: { vm: VM; spec: Spec; previo
           <span class="muted">{time(spec.generation === 1 ? vm.createTime : previous?.replaceTime)}</span>
           {spec.generation === vm.status?.generation && <Badge tone="good" text="Last started" />}
         </div>
-        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesLayer)]} />
+        <Actions of={[spec.generation < vm.generation && rollBack(vm, spec.generation, changesWritableLayer)]} />
       </div>
       {previous && <Differences from={previous} to={spec} />}
     </div>

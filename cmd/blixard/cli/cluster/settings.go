@@ -22,12 +22,12 @@ type settingsCmd struct {
 
 // SettingsFlags are changes to the settings of a cluster. A nil field leaves its setting unchanged.
 type SettingsFlags struct {
-	Lease           *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
-	Renew           *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
-	LongLease       *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
-	MaxVMLease      *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set. A restore waits for it (default 1h)."`
-	Overcommit      *float64       `placeholder:"16" help:"vCPUs allowed per physical CPU (default 16)."`
-	LayerOvercommit *float64       `placeholder:"10" help:"GiB of layers and volumes allowed per GiB of disk (default 10)."`
+	Lease          *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
+	Renew          *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
+	LongLease      *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
+	MaxVMLease     *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set. A restore waits for it (default 1h)."`
+	Overcommit     *float64       `placeholder:"16" help:"vCPUs allowed per physical CPU (default 16)."`
+	DiskOvercommit *float64       `placeholder:"10" help:"GiB of writable layers and volumes allowed per GiB of disk (default 10)."`
 
 	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
 	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
@@ -74,9 +74,9 @@ func (f *SettingsFlags) ToSettings(command string, current *blixardv1.Settings) 
 			return nil, failure.Usagef("--overcommit %v is out of range: want a number from 1 to 100", *f.Overcommit)
 		}
 	}
-	if f.LayerOvercommit != nil {
-		if s.LayerOvercommit = *f.LayerOvercommit; !(s.LayerOvercommit > 0) || math.IsInf(s.LayerOvercommit, 0) {
-			return nil, failure.Usagef("--layer-overcommit %v is out of range: want a number from 1 to 100", *f.LayerOvercommit)
+	if f.DiskOvercommit != nil {
+		if s.DiskOvercommit = *f.DiskOvercommit; !(s.DiskOvercommit > 0) || math.IsInf(s.DiskOvercommit, 0) {
+			return nil, failure.Usagef("--disk-overcommit %v is out of range: want a number from 1 to 100", *f.DiskOvercommit)
 		}
 	}
 	lease, renew := current.GetLease().AsDuration(), current.GetRenew().AsDuration()
@@ -152,7 +152,7 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
 	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
-	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of layers and volumes for each GiB of disk")
+	row("disk-overcommit", fmt.Sprintf("%.3g", m.GetDiskOvercommit()), "GiB of writable layers and volumes for each GiB of disk")
 	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
 	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
 	row("server-absence", text(m.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")

@@ -158,7 +158,7 @@ func withoutVolumes(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec = proto.CloneOf(spec)
 	if boot := spec.GetBoot(); boot != nil {
 		for _, m := range spec.Volumes {
-			if m.Disk == bootspec.LayerDisk { // no other disk is required
+			if m.Disk == bootspec.WritableLayerDisk { // no other disk is required
 				boot.Disks = slices.Insert(boot.Disks, min(1, len(boot.Disks)), &blixardv1.Disk{Name: m.Disk, SizeBytes: 1 << 30})
 			}
 		}

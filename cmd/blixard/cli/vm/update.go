@@ -151,16 +151,16 @@ func (c *updateCmd) provideImage(s *session.Session, d *draft.VM) (err error) {
 	return err
 }
 
-// reportLayer tells the user if a change of a VM has replaced its writable layer.
-func reportLayer(s *session.Session, old, vm *blixardv1.VM) {
+// reportWritableLayer tells the user if a change of a VM has replaced its writable layer.
+func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
 	was, is := old.GetEffectiveSpec().GetBoot().GetProgram(), vm.GetEffectiveSpec().GetBoot().GetProgram()
 	switch {
-	case was == nil || is == nil || was.Layer == is.Layer:
-	case slices.Contains(was.KeptLayers, is.Layer):
+	case was == nil || is == nil || was.WritableLayer == is.WritableLayer:
+	case slices.Contains(was.KeptWritableLayers, is.WritableLayer):
 		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, is.Image)
 	default:
 		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
-			"'blixard vm rollback %[1]s' returns to the old image and its layer.\n", vm.Name, is.Image)
+			"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, is.Image)
 	}
 }
 
@@ -177,7 +177,7 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
 		Spec: d.Spec, Labels: d.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart,
 		ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
-	if reportLayer(s, d.Existing, r); err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
+	if reportWritableLayer(s, d.Existing, r); err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
 		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n", d.Name, d.Spec.GetImage().GetReference())
 	}
 	removed := maps.Clone(d.Existing.GetLabels())

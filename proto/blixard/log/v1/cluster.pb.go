@@ -124,7 +124,7 @@ type Settings struct {
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// MiB of volumes and writable layers that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
-	LayerOvercommitMilli uint32 `protobuf:"varint,250,opt,name=layer_overcommit_milli,json=layerOvercommitMilli,proto3" json:"layer_overcommit_milli,omitempty"`
+	DiskOvercommitMilli uint32 `protobuf:"varint,250,opt,name=disk_overcommit_milli,json=diskOvercommitMilli,proto3" json:"disk_overcommit_milli,omitempty"`
 	// The upper limit of VMSpec.lease_ms, in milliseconds.
 	MaxVmLeaseMs uint32 `protobuf:"varint,9,opt,name=max_vm_lease_ms,json=maxVmLeaseMs,proto3" json:"max_vm_lease_ms,omitempty"`
 	// Guests reach no private address outside their network, and no subnet of a host. Unset: false.
@@ -231,9 +231,9 @@ func (x *Settings) GetLevel() uint32 {
 	return 0
 }
 
-func (x *Settings) GetLayerOvercommitMilli() uint32 {
+func (x *Settings) GetDiskOvercommitMilli() uint32 {
 	if x != nil {
-		return x.LayerOvercommitMilli
+		return x.DiskOvercommitMilli
 	}
 	return 0
 }
@@ -1055,7 +1055,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xa4\x05\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xa2\x05\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1064,8 +1064,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\tdrift_ppm\x18\x05 \x01(\rR\bdriftPpm\x122\n" +
 	"\x15vcpu_overcommit_milli\x18\x06 \x01(\rR\x13vcpuOvercommitMilli\x12(\n" +
 	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
-	"\x05level\x18\b \x01(\rR\x05level\x125\n" +
-	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\x12%\n" +
+	"\x05level\x18\b \x01(\rR\x05level\x123\n" +
+	"\x15disk_overcommit_milli\x18\xfa\x01 \x01(\rR\x13diskOvercommitMilli\x12%\n" +
 	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\x12 \n" +
 	"\tblock_lan\x18P \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
 	"\x17unprivileged_port_start\x18Q \x01(\rR\x15unprivilegedPortStart\x12&\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3106) + uint(3106-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3104) + uint(3104-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -46,8 +46,8 @@ func (x *Settings) sizeWire() (n int) {
 	if x.UnprivilegedPortStart != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.UnprivilegedPortStart))
 	}
-	if x.LayerOvercommitMilli != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.LayerOvercommitMilli))
+	if x.DiskOvercommitMilli != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.DiskOvercommitMilli))
 	}
 	if x.DefaultCopies != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.DefaultCopies))
@@ -93,8 +93,8 @@ func (x *Settings) writeWire(b []byte, i int) int {
 		i = putVarint(b, i, uint64(x.DefaultCopies))
 		i = putVarint(b, i, 3040)
 	}
-	if x.LayerOvercommitMilli != 0 {
-		i = putVarint(b, i, uint64(x.LayerOvercommitMilli))
+	if x.DiskOvercommitMilli != 0 {
+		i = putVarint(b, i, uint64(x.DiskOvercommitMilli))
 		i = putVarint(b, i, 2000)
 	}
 	if x.UnprivilegedPortStart != 0 {
@@ -164,7 +164,7 @@ func (x *Settings) readWire(r reader) {
 		case 64:
 			x.Level = uint32(r.varint())
 		case 2000:
-			x.LayerOvercommitMilli = uint32(r.varint())
+			x.DiskOvercommitMilli = uint32(r.varint())
 		case 72:
 			x.MaxVmLeaseMs = uint32(r.varint())
 		case 640:
@@ -203,7 +203,7 @@ func (x *Settings) shallow() *Settings {
 		MaxVmLeaseMs:          x.MaxVmLeaseMs,
 		BlockLan:              x.BlockLan,
 		UnprivilegedPortStart: x.UnprivilegedPortStart,
-		LayerOvercommitMilli:  x.LayerOvercommitMilli,
+		DiskOvercommitMilli:   x.DiskOvercommitMilli,
 		DefaultCopies:         x.DefaultCopies,
 		CopyAbsenceMs:         x.CopyAbsenceMs,
 		CatchUpMib:            x.CatchUpMib,
@@ -236,7 +236,7 @@ func (x *Settings) equal(y *Settings) bool {
 		x.MaxVmLeaseMs == y.MaxVmLeaseMs &&
 		equalOptional(x.BlockLan, y.BlockLan) &&
 		x.UnprivilegedPortStart == y.UnprivilegedPortStart &&
-		x.LayerOvercommitMilli == y.LayerOvercommitMilli &&
+		x.DiskOvercommitMilli == y.DiskOvercommitMilli &&
 		x.DefaultCopies == y.DefaultCopies &&
 		x.CopyAbsenceMs == y.CopyAbsenceMs &&
 		x.CatchUpMib == y.CatchUpMib &&

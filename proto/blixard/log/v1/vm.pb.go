@@ -1060,7 +1060,7 @@ func (x *Image) GetProgram() *Program {
 }
 
 // Program is started by the guest agent. The disk named root is its root file system, and the disk
-// named layer takes its writes.
+// named writable-layer takes its writes.
 type Program struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 256, and 64 KiB with env.
@@ -1081,12 +1081,12 @@ type Program struct {
 	KeepInput bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	// ContainerImage.reference when the VM got the image. It is only shown.
 	Image string `protobuf:"bytes,700,opt,name=image,proto3" json:"image,omitempty"`
-	// The directory on the disk named layer that the program writes. See package layers.
-	Layer uint64 `protobuf:"varint,710,opt,name=layer,proto3" json:"layer,omitempty"`
-	// Other layers that the guest must not delete, at most 8.
-	KeptLayers    []uint64 `protobuf:"varint,711,rep,packed,name=kept_layers,json=keptLayers,proto3" json:"kept_layers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The directory on the disk named writable-layer that the program writes. See package writable layers.
+	WritableLayer uint64 `protobuf:"varint,710,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
+	// Other writable layers that the guest must not delete, at most 8.
+	KeptWritableLayers []uint64 `protobuf:"varint,711,rep,packed,name=kept_writable_layers,json=keptWritableLayers,proto3" json:"kept_writable_layers,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Program) Reset() {
@@ -1189,16 +1189,16 @@ func (x *Program) GetImage() string {
 	return ""
 }
 
-func (x *Program) GetLayer() uint64 {
+func (x *Program) GetWritableLayer() uint64 {
 	if x != nil {
-		return x.Layer
+		return x.WritableLayer
 	}
 	return 0
 }
 
-func (x *Program) GetKeptLayers() []uint64 {
+func (x *Program) GetKeptWritableLayers() []uint64 {
 	if x != nil {
-		return x.KeptLayers
+		return x.KeptWritableLayers
 	}
 	return nil
 }
@@ -6904,7 +6904,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xc5\x03\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xe7\x03\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -6919,10 +6919,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
 	"\n" +
 	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x12\x15\n" +
-	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x12\x15\n" +
-	"\x05layer\x18\xc6\x05 \x01(\x04R\x05layer\x12 \n" +
-	"\vkept_layers\x18\xc7\x05 \x03(\x04R\n" +
-	"keptLayers\x1a6\n" +
+	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x12&\n" +
+	"\x0ewritable_layer\x18\xc6\x05 \x01(\x04R\rwritableLayer\x121\n" +
+	"\x14kept_writable_layers\x18\xc7\x05 \x03(\x04R\x12keptWritableLayers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8d\x04\n" +

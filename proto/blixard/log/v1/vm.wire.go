@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18037) + uint(18037-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18071) + uint(18071-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -249,12 +249,12 @@ func (x *Program) sizeWire() (n int) {
 	if len(x.Image) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Image))
 	}
-	if x.Layer != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.Layer))
+	if x.WritableLayer != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.WritableLayer))
 	}
-	if len(x.KeptLayers) > 0 {
+	if len(x.KeptWritableLayers) > 0 {
 		e := 0
-		for _, v := range x.KeptLayers {
+		for _, v := range x.KeptWritableLayers {
 			e += protowire.SizeVarint(uint64(v))
 		}
 		n += 2 + protowire.SizeBytes(e)
@@ -268,16 +268,16 @@ func (x *Program) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	if len(x.KeptLayers) > 0 {
+	if len(x.KeptWritableLayers) > 0 {
 		end := i
-		for k := len(x.KeptLayers) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.KeptLayers[k]))
+		for k := len(x.KeptWritableLayers) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.KeptWritableLayers[k]))
 		}
 		i = putVarint(b, i, uint64(end-i))
 		i = putVarint(b, i, 5690)
 	}
-	if x.Layer != 0 {
-		i = putVarint(b, i, uint64(x.Layer))
+	if x.WritableLayer != 0 {
+		i = putVarint(b, i, uint64(x.WritableLayer))
 		i = putVarint(b, i, 5680)
 	}
 	if len(x.Image) > 0 {
@@ -360,10 +360,10 @@ func (x *Program) readWire(r reader) {
 		case 5602:
 			x.Image = r.string()
 		case 5680:
-			x.Layer = uint64(r.varint())
+			x.WritableLayer = uint64(r.varint())
 		case 5690:
 			for r := r.nested(); len(r.b) > 0; {
-				x.KeptLayers = append(x.KeptLayers, uint64(r.varint()))
+				x.KeptWritableLayers = append(x.KeptWritableLayers, uint64(r.varint()))
 			}
 		default:
 			r.require(false)
@@ -376,19 +376,19 @@ func (x *Program) shallow() *Program {
 		return nil
 	}
 	return &Program{
-		Argv:          cloneList(x.Argv),
-		Env:           x.Env,
-		WorkingDir:    x.WorkingDir,
-		User:          x.User,
-		StopSignal:    x.StopSignal,
-		Terminal:      x.Terminal,
-		FilePaths:     cloneList(x.FilePaths),
-		KeepInput:     x.KeepInput,
-		Guest:         x.Guest,
-		Image:         x.Image,
-		Layer:         x.Layer,
-		KeptLayers:    cloneList(x.KeptLayers),
-		unknownFields: cloneList(x.unknownFields),
+		Argv:               cloneList(x.Argv),
+		Env:                x.Env,
+		WorkingDir:         x.WorkingDir,
+		User:               x.User,
+		StopSignal:         x.StopSignal,
+		Terminal:           x.Terminal,
+		FilePaths:          cloneList(x.FilePaths),
+		KeepInput:          x.KeepInput,
+		Guest:              x.Guest,
+		Image:              x.Image,
+		WritableLayer:      x.WritableLayer,
+		KeptWritableLayers: cloneList(x.KeptWritableLayers),
+		unknownFields:      cloneList(x.unknownFields),
 	}
 }
 
@@ -421,11 +421,11 @@ func (x *Program) equal(y *Program) bool {
 			return false
 		}
 	}
-	if len(x.KeptLayers) != len(y.KeptLayers) {
+	if len(x.KeptWritableLayers) != len(y.KeptWritableLayers) {
 		return false
 	}
-	for i, v := range x.KeptLayers {
-		if !(v == y.KeptLayers[i]) {
+	for i, v := range x.KeptWritableLayers {
+		if !(v == y.KeptWritableLayers[i]) {
 			return false
 		}
 	}
@@ -437,7 +437,7 @@ func (x *Program) equal(y *Program) bool {
 		x.KeepInput == y.KeepInput &&
 		x.Guest.equal(y.Guest) &&
 		x.Image == y.Image &&
-		x.Layer == y.Layer &&
+		x.WritableLayer == y.WritableLayer &&
 		equalList(x.unknownFields, y.unknownFields)
 }
 

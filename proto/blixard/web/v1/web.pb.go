@@ -217,8 +217,8 @@ type Spec struct {
 	Yaml        string                 `protobuf:"bytes,3,opt,name=yaml,proto3" json:"yaml,omitempty"`
 	// The values by their paths, such as boot.disks[0].size.
 	Fields map[string]string `protobuf:"bytes,4,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// As blixard.v1.VMGeneration.layer.
-	Layer         uint64 `protobuf:"varint,5,opt,name=layer,proto3" json:"layer,omitempty"`
+	// As blixard.v1.VMGeneration.writable_layer.
+	WritableLayer uint64 `protobuf:"varint,5,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,9 +281,9 @@ func (x *Spec) GetFields() map[string]string {
 	return nil
 }
 
-func (x *Spec) GetLayer() uint64 {
+func (x *Spec) GetWritableLayer() uint64 {
 	if x != nil {
-		return x.Layer
+		return x.WritableLayer
 	}
 	return 0
 }
@@ -558,15 +558,15 @@ const file_blixard_web_v1_web_proto_rawDesc = "" +
 	"\x10ListSpecsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"?\n" +
 	"\x11ListSpecsResponse\x12*\n" +
-	"\x05specs\x18\x01 \x03(\v2\x14.blixard.web.v1.SpecR\x05specs\"\x84\x02\n" +
+	"\x05specs\x18\x01 \x03(\v2\x14.blixard.web.v1.SpecR\x05specs\"\x95\x02\n" +
 	"\x04Spec\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
 	"generation\x12=\n" +
 	"\freplace_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12\x12\n" +
 	"\x04yaml\x18\x03 \x01(\tR\x04yaml\x128\n" +
-	"\x06fields\x18\x04 \x03(\v2 .blixard.web.v1.Spec.FieldsEntryR\x06fields\x12\x14\n" +
-	"\x05layer\x18\x05 \x01(\x04R\x05layer\x1a9\n" +
+	"\x06fields\x18\x04 \x03(\v2 .blixard.web.v1.Spec.FieldsEntryR\x06fields\x12%\n" +
+	"\x0ewritable_layer\x18\x05 \x01(\x04R\rwritableLayer\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"P\n" +

@@ -703,7 +703,7 @@ class Settings(TypedDict, total=False):
     endTime: str
     # How much larger volumes and the writable layers of container images may be than the
     # host's disk (default 10).
-    layerOvercommit: float
+    diskOvercommit: float
     # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
     maxVmLease: str
     # Guests reach no private address outside their network, and no subnet of a host (default false).
@@ -1256,7 +1256,7 @@ class VMSpec(TypedDict, total=False):
 class ContainerImage(TypedDict, total=False):
     """ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
     looked up when the VM is created, and when an update changes it. VM.effective_spec has the result:
-    a BootImage with a Program. Another image gets a new, empty layer."""
+    a BootImage with a Program. Another image gets a new, empty writable layer."""
     # Such as nginx:1.29, or sha256:DIGEST for the digest of the image in the cluster.
     reference: str
     # Replaces the entry point and the command of the image.
@@ -1364,7 +1364,7 @@ class DiskLimit(TypedDict, total=False):
 
 class Program(TypedDict, total=False):
     """Program is what Blixard's agent starts in the guest. The disk named root is its root file
-    system, and the disk named layer stores all changes to it."""
+    system, and the disk named writable-layer stores all changes to it."""
     # The program and its arguments, at most 256.
     argv: list[str]
     env: dict[str, str]
@@ -1384,11 +1384,11 @@ class Program(TypedDict, total=False):
     keepInput: bool
     # The name of the container image that the program is from. It is only shown.
     image: str
-    # The layer that the program writes. The disk named layer can hold several, and a missing one begins empty.
-    layer: Int64
-    # Other layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
+    # The writable layer that the program writes. The disk named writable-layer can hold several, and a missing one begins empty.
+    writableLayer: Int64
+    # Other writable layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
     # with a lower number than one of these or its own.
-    keptLayers: list[Int64]
+    keptWritableLayers: list[Int64]
 
 
 class Process(TypedDict, total=False):
@@ -2869,8 +2869,8 @@ class VMGeneration(TypedDict, total=False):
     build: VMBuild
     # As VM.effective_spec. Only set for the generation with which the VM was last started.
     effectiveSpec: VMSpec
-    # As Program.layer. A rollback to a generation with another layer hides the files of the present one.
-    layer: Int64
+    # As Program.writable_layer. A rollback to a generation with another writable layer hides the files of the present one.
+    writableLayer: Int64
 
 
 class ExplainVMRequest(TypedDict, total=False):

@@ -9,26 +9,26 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// layersChecker checks that the writable layer of a VM reserves its size divided by the overcommit factor.
-// Each VOLUME path of its image has a volume. The layer is a disk of the VM, so disksChecker checks its bytes.
-type layersChecker struct{}
+// writableLayersChecker checks that the writable layer of a VM reserves its size divided by the overcommit factor.
+// Each VOLUME path of its image has a volume. The writable layer is a disk of the VM, so disksChecker checks its bytes.
+type writableLayersChecker struct{}
 
 const (
-	layerCounted  = "a layer counts with the overcommit factor"
+	layerCounted  = "a writable layer counts with the overcommit factor"
 	pathHasVolume = "each VOLUME path has a volume"
 )
 
-func (ck *layersChecker) subscribe(w *env) {
+func (ck *writableLayersChecker) subscribe(w *env) {
 	onEntry(w, ck.onEntry)
 }
 
-func (ck *layersChecker) onEntry(w *env, n *newest.State) {
+func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
 		vm := c.New
 		if vm.GetWrittenSpec().GetContainer() == nil {
 			continue
 		}
-		w.checks["layers"]++
+		w.checks["writable-layers"]++
 		if p, want := vm.Placement, reservedDisk(vm.Spec, n.Meta.Settings); p.GetIncarnation().GetIndex() == n.Index && p.DiskMib != want {
 			w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.Index, vm.Name, p.DiskMib, p.Node, want)
 		}
@@ -48,8 +48,8 @@ func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
 	for _, d := range spec.GetImage().GetDisks() {
 		switch {
 		case spec.GetImage().Program == nil, isInVolume(spec, d):
-		case d.Name == bootspec.LayerDisk:
-			mib += d.SizeMib * 1000 / uint64(settings.LayerOvercommitMilli)
+		case d.Name == bootspec.WritableLayerDisk:
+			mib += d.SizeMib * 1000 / uint64(settings.DiskOvercommitMilli)
 		default:
 			mib += d.SizeMib
 		}

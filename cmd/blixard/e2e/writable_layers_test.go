@@ -24,12 +24,12 @@ func idleImage(config v1.Config) testImage {
 	return testImage{base: "debian", config: config}
 }
 
-// findLayers returns the files of the writable layers on a node.
-func (n *Node) findLayers() []string {
-	return orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*", "disks", "layer.raw")))
+// findWritableLayers returns the files of the writable layers on a node.
+func (n *Node) findWritableLayers() []string {
+	return orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*", "disks", "writable-layer.raw")))
 }
 
-func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
+func TestWritableLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
@@ -47,8 +47,8 @@ func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	c.Must("vm", "migrate", "db")
 	checkAndAppend("db", "moved")
 	target := c.HostOf("db")
-	if used := orPanic(os.Stat(target.findLayers()[0])).Sys().(*syscall.Stat_t).Blocks * 512; target == source || used > 200<<20 {
-		t.Errorf("the VM has moved from %s to %s, and its layer uses %d MiB", source.Name, target.Name, used>>20)
+	if used := orPanic(os.Stat(target.findWritableLayers()[0])).Sys().(*syscall.Stat_t).Blocks * 512; target == source || used > 200<<20 {
+		t.Errorf("the VM has moved from %s to %s, and its writable layer uses %d MiB", source.Name, target.Name, used>>20)
 	}
 	c.Must("vm", "restart", "db") // empties the page cache of the guest
 	checkAndAppend("db", "restarted")
@@ -57,15 +57,15 @@ func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	c.Must("stop", "db")
 	c.Must("vm", "backup", "db", backup)
 	c.Must("rm", "db")
-	if left := append(source.findLayers(), target.findLayers()...); len(left) > 0 {
-		t.Errorf("layers outlive their VM: %v", left)
+	if left := append(source.findWritableLayers(), target.findWritableLayers()...); len(left) > 0 {
+		t.Errorf("writable layers outlive their VM: %v", left)
 	}
 	c.expectOutput(`^db-\S+\n$`, "volume", "list", "-o", "name")
 	c.Must("vm", "restore", backup)
 	checkAndAppend("db", "restored")
 }
 
-func TestLayerAfterHostLoss(t *testing.T) {
+func TestWritableLayerAfterHostLoss(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
@@ -81,7 +81,7 @@ func TestLayerAfterHostLoss(t *testing.T) {
 	c.Await("leaves", bootTimeout, "runs elsewhere", runsElsewhereThan(c.Node(3)))
 	c.expectOutput(`^$`, "exec", "leaves", "ls", "/srv")
 	if host := c.HostOf("stays"); host != c.Node(3) {
-		t.Errorf("a VM with a layer was moved to %s", host.Name)
+		t.Errorf("a VM with a writable layer was moved to %s", host.Name)
 	}
 	c.Node(3).Start().Await()
 	c.AwaitReady()
@@ -89,7 +89,9 @@ func TestLayerAfterHostLoss(t *testing.T) {
 	c.expectOutput(`^file\n$`, "exec", "stays", "ls", "/srv")
 }
 
-func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) { fillDiskUnderWriter(t, "/file") }
+func TestWritableLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
+	fillDiskUnderWriter(t, "/file")
+}
 
 func TestVolumeThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
 	fillDiskUnderWriter(t, "/data/file")
@@ -139,7 +141,7 @@ func openDir(t *testing.T, dir string) {
 	}
 }
 
-func TestLayerIsClonedUnderVMUsers(t *testing.T) {
+func TestWritableLayerIsClonedUnderVMUsers(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
@@ -232,7 +234,7 @@ func TestImageUpdateAndRollback(t *testing.T) {
 		return registry.Add("shop:"+tag, idleImage(v1.Config{Env: []string{"V=" + version}, Volumes: map[string]struct{}{volume: {}}}))
 	}
 	c := upForImages(t, 3)
-	// visit appends the version to a file of the layer and to one of the volume.
+	// visit appends the version to a file of the writable layer and to one of the volume.
 	visit := func(vm, want string) {
 		t.Helper()
 		c.expectOutput("^"+want+"\n$", "exec", vm, "sh", "-c", "mkdir -p /data; printf $V$E | tee -a /log >>/data/log; sync; echo $(cat /log) $(cat /data/log)")

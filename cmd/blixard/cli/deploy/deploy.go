@@ -19,9 +19,9 @@ import (
 
 // Cmd is 'blixard deploy'.
 type Cmd struct {
-	Source  string `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
-	File []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
-	Project string `short:"p" placeholder:"NAME" help:"Name of the project (default: the name in the files or of the directory, or blixard.project of the flake)."`
+	Source  string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
+	File    []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
+	Project string   `short:"p" placeholder:"NAME" help:"Name of the project (default: the name in the files or of the directory, or blixard.project of the flake)."`
 
 	DryRun   bool `help:"Show the plan, and change no VM."`
 	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`

@@ -29,9 +29,9 @@ type source struct {
 	project *rollout.Project
 	// origin tells sources apart: see rollout.Owner.
 	origin string
-	files *specfile.Project
-	flake  string // a reference
-	nix Builder // with --build-here
+	files  *specfile.Project
+	flake  string  // a reference
+	nix    Builder // with --build-here
 	// unreadable is as in EvaluateFlakeResponse.
 	unreadable []string
 	// confirm returns an error unless the user accepts a plan.

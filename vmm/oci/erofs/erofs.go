@@ -10,6 +10,11 @@
 //
 // The bytes depend only on the files, their order and the UUID. Nothing is compressed. The format is
 // described in fs/erofs/erofs_fs.h of Linux.
+//
+// The writer of github.com/erofs/go-erofs v0.3.1 can't replace this package, because it has no hard
+// links. It gives each name its own inode and its own data: a file of 1 MiB with 100 names became a
+// file system of 100 MiB, against 1 MiB here. Images such as busybox consist mostly of hard links.
+// Its output is reproducible, so try it again when a release has them. The tests use its reader.
 package erofs
 
 import (

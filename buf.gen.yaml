@@ -11,6 +11,3 @@ plugins:
   - local: ["go", "run", "./proto/protoc-gen-go-wire"]
     out: proto
     opt: paths=source_relative
-  - local: ["go", "run", "./proto/protoc-gen-clients"]
-    out: rpc/client
-    strategy: all

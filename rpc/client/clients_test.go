@@ -24,11 +24,12 @@ func TestFollowInOtherLanguages(t *testing.T) {
 		directory string
 		command   []string
 	}{
-		{"python", []string{"python3", "-c", `
+		{"python", []string{".venv/bin/python", "-c", `
 import sys
 from blixard import Client
-for revision, vms in Client([sys.argv[1]]).follow("vm"):
-    print(revision, *[vm["name"] for vm in vms])
+from blixard.v1.watch_pb import Kind
+for revision, vms in Client([sys.argv[1]]).follow(Kind.VM):
+    print(revision, *[vm.name for vm in vms])
     if revision == 9:
         break
 `}},
@@ -41,7 +42,7 @@ for await (const { revision, resources } of new Client([process.argv[1]]).follow
 `}},
 	} {
 		t.Run(test.directory, func(t *testing.T) {
-			skipUnlessRunnable(t, test.command[0])
+			skipUnlessBuilt(t, test.directory)
 			server := httptest.NewServer(brokenWatches(t))
 			defer server.Close()
 			cmd := exec.CommandContext(t.Context(), test.command[0], append(test.command[1:], server.URL)...)
@@ -54,16 +55,17 @@ for await (const { revision, resources } of new Client([process.argv[1]]).follow
 	}
 }
 
-func skipUnlessRunnable(t *testing.T, interpreter string) {
-	if _, err := exec.LookPath(interpreter); err != nil {
-		t.Skipf("%s is not installed, which scripts/test does", interpreter)
-	}
-	if _, err := os.Stat("typescript/dist/index.js"); err != nil && interpreter == "node" {
-		t.Skip("the client is not built, which 'scripts/web client' does")
+func skipUnlessBuilt(t *testing.T, language string) {
+	build := map[string]struct{ result, command string }{
+		"python":     {"python/blixard/v1", "scripts/python-client"},
+		"typescript": {"typescript/dist/index.js", "scripts/web client"},
+	}[language]
+	if _, err := os.Stat(build.result); err != nil {
+		t.Skipf("the client is not built, which '%s' does", build.command)
 	}
 }
 
-// brokenWatches serves the same four watches as lines of JSON, and with Connect.
+// brokenWatches serves four watches. The second ends within a step, and the third is compacted.
 func brokenWatches(t *testing.T) http.Handler {
 	script := []struct {
 		revision string
@@ -82,16 +84,6 @@ func brokenWatches(t *testing.T) http.Handler {
 		return call.answers
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/v1/watch", func(w http.ResponseWriter, r *http.Request) {
-		answers := next(r.URL.Query().Get("revision"))
-		if answers == nil {
-			w.Header().Set("Blixard-Reason", "Compacted")
-			http.Error(w, `{"code":"out_of_range","message":"too old"}`, http.StatusBadRequest)
-		}
-		for _, answer := range answers {
-			fmt.Fprintln(w, answer)
-		}
-	})
 	const procedure = blixardv1connect.WatchServiceWatchProcedure
 	mux.Handle(procedure, connect.NewServerStreamHandlerSimple(procedure,
 		func(_ context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse]) (err error) {

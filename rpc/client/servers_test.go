@@ -1,13 +1,11 @@
 package client_test
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -55,9 +53,6 @@ func startHandover(t *testing.T) *handover {
 			h.calls += name + " "
 			w.Header().Set(client.ServersHeader, "unix:///run/other.sock,"+header)
 			w.Header().Set("Content-Type", r.Header.Get("Content-Type"))
-			if strings.HasSuffix(r.Header.Get("Content-Type"), "json") {
-				fmt.Fprint(w, "{}")
-			}
 		})}
 		go server.Serve(l)
 		t.Cleanup(func() { server.Close() })
@@ -104,7 +99,13 @@ func TestClientLearnsNoServersWithoutTLS(t *testing.T) {
 
 func TestOtherLanguagesFollowServers(t *testing.T) {
 	for directory, command := range map[string][]string{
-		"python": {"python3", "-c", "from blixard import Client\nc = Client()\nfor _ in range(3): c.list_vms()"},
+		"python": {".venv/bin/python", "-c", `
+from blixard import Client
+from blixard.v1.vm_connect import VMServiceClientSync
+from blixard.v1.vm_pb import ListVMsRequest
+vms = Client().service(VMServiceClientSync)
+for _ in range(3):
+    vms.list_v_ms(ListVMsRequest())`},
 		"typescript": {"node", "--input-type=module", "-e", `
 import { Client } from "blixard";
 import { VMService } from "blixard/v1/vm";
@@ -112,7 +113,7 @@ const vms = new Client().service(VMService);
 for (const _ of "abc") await vms.listVMs({});`},
 	} {
 		t.Run(directory, func(t *testing.T) {
-			skipUnlessRunnable(t, command[0])
+			skipUnlessBuilt(t, directory)
 			t.Parallel()
 			h := startHandover(t)
 			cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)

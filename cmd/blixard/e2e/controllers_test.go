@@ -14,13 +14,37 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
+// The directory of the Python client, and the interpreter that has its libraries.
+var (
+	pythonClient = orPanic(filepath.Abs("../../../rpc/client/python"))
+	python       = filepath.Join(pythonClient, ".venv/bin/python")
+)
+
+// The Python client reads errors, sends streams, and has each change executed once.
+func TestPythonClient(t *testing.T) {
+	if _, err := os.Stat(filepath.Join(pythonClient, "blixard/v1")); err != nil {
+		t.Skip("the client is not built, which 'scripts/python-client' does")
+	}
+	t.Parallel()
+
+	c := startCluster(t, 1)
+	ca := filepath.Join(c.dir, "ca.pem")
+	putFile(t, ca, c.Must("cluster", "ca"))
+
+	cmd := exec.CommandContext(t.Context(), python, filepath.Join(pythonClient, "client_test.py"))
+	cmd.Env = append(os.Environ(), "BLIXARD_TOKEN="+c.tls.Bearer(), "SSL_CERT_FILE="+ca)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
 // controllers are programs that keep a number of VMs with a label alive.
 var controllers = []struct {
 	app, directory string
 	command        []string
 }{
 	{"go", ".", []string{"./controller"}},
-	{"python", "../../../rpc/client/python", []string{"python3", "controller.py"}},
+	{"python", pythonClient, []string{python, "controller.py"}},
 	{"typescript", "../../../rpc/client/typescript", []string{"node", "controller.js"}},
 }
 

@@ -1,187 +1,150 @@
-"""A client for Blixard clusters. It needs Python 3.11 and no other package.
+"""A client for Blixard clusters.
 
     from blixard import Client
+    from blixard.v1.vm_connect import VMServiceClientSync
+    from blixard.v1.vm_pb import ListVMsRequest
 
-    client = Client(["10.0.0.1:7946", "10.0.0.2:7946"])
-    for vm in client.list_vms().get("vms", []):
-        print(vm["name"], vm["status"]["phase"])
+    vms = Client().service(VMServiceClientSync)
+    for vm in vms.list_v_ms(ListVMsRequest()).vms:
+        print(vm.name, vm.status.phase)
 
-Requests and answers are dictionaries, as in the JSON of the API (docs/api.md).
+Connect generates blixard.v1 and makes the calls. This module adds what a cluster of several
+servers needs: it finds a server that responds, repeats calls, and continues watches.
 """
 
-from __future__ import annotations
-
-import base64
-import http.client
-import json
 import os
 import secrets
-import ssl
 import time
-import urllib.error
-import urllib.parse
-import urllib.request
 from collections.abc import Iterator
-from typing import Any
+from typing import TypeVar
 
-from . import api
-from .api import *  # noqa: F403
+from connectrpc.client import ConnectClientSync
+from connectrpc.code import Code
+from connectrpc.errors import ConnectError
+from pyqwest import SyncClient
 
+from ._servers import Servers
+from .v1.cluster_connect import ClusterServiceClientSync
+from .v1.cluster_pb import GetRevisionRequest
+from .v1.error_pb import Error
+from .v1.watch_connect import WatchServiceClientSync
+from .v1.watch_pb import Kind, WatchRequest, WatchResponse
 
-class BlixardError(Exception):
-    """The cluster refuses a request.
-
-    code is that of Connect and gRPC, such as not_found. reason is one stable word.
-    """
-
-    def __init__(self, code: str, reason: str, message: str):
-        super().__init__(message)
-        self.code = code
-        self.reason = reason
-
-
-def _servers_in(token: str | None) -> list[str]:
-    try:
-        return json.loads(base64.urlsafe_b64decode((token or "").strip().removeprefix("blx1.") + "=="))["a"]
-    except (ValueError, KeyError):
-        raise ValueError("no server is known: pass servers, or set BLIXARD_TOKEN") from None
+Service = TypeVar("Service", bound=ConnectClientSync)
 
 
-class Client(api.Methods):
+def reason_of(error: ConnectError) -> str:
+    """Return the stable word for an error of the cluster, such as Conflict. Other errors have none."""
+    for detail in error.details:
+        if ours := detail.value(Error):
+            return ours.reason
+    return ""
+
+
+def _is_refusal(error: ConnectError) -> bool:
+    """Report whether another server would return the same error."""
+    if error.code == Code.UNAVAILABLE:
+        return False
+    if reason_of(error):
+        return True
+    return error.code not in (Code.UNKNOWN, Code.CANCELED, Code.DEADLINE_EXCEEDED)
+
+
+class Client:
     """Client calls the servers of a cluster.
 
-    A call that gets no answer is repeated at the next server, for at most timeout seconds.
-    Changes have a request id, so the cluster executes a repeated one once.
+    A unary call that gets no answer is repeated at the next server, until timeout seconds or its own
+    timeout_ms have passed. Changes have a request id, so the cluster executes a repeated one once.
 
-    token is an API token (default: BLIXARD_TOKEN). The cluster's CA is in tls, or in SSL_CERT_FILE.
-
-    servers defaults to those in the token. The client adds the servers that answers name, and
-    forgets removed ones. It keeps a given address that no answer has named, such as a load balancer's.
+    servers are HOST:PORT, or URLs (default: those in the token). token is an API token
+    (default: BLIXARD_TOKEN), and ca_file has the cluster's CA (default: SSL_CERT_FILE).
     """
 
-    def __init__(self, servers: list[str] | None = None, timeout: float = 30, tls: ssl.SSLContext | None = None, token: str | None = None):
-        self.timeout = timeout
-        self.tls = tls
-        self.token = token or os.environ.get("BLIXARD_TOKEN")
-        self.servers = list(servers or _servers_in(self.token))
-        self._kept = list(servers or [])
-        self._at = 0
-        self._revision = 0
+    def __init__(self, servers: list[str] | None = None, *, timeout: float = 30, token: str = "", ca_file: str = ""):
+        token = token or os.environ.get("BLIXARD_TOKEN", "")
+        ca_file = ca_file or os.environ.get("SSL_CERT_FILE", "")
+        self._servers = Servers(servers or [], token.strip(), ca_file, timeout)
+        self._timeout = timeout
 
-    def call(self, service: str, method: str, request: Any, change: bool) -> Any:
-        deadline = time.monotonic() + self.timeout
-        request = dict(request)
-        made = change and not request.get("requestId")
-        lost = False  # an earlier attempt may have been executed
-        while True:
-            try:
-                if made and "requestId" not in request:
-                    request["requestId"] = f"{self._known()}-{secrets.token_hex(16)}"
-                return json.load(self._send(f"/blixard.v1.{service}/{method}", request))
-            except BlixardError as e:
-                if e.reason == "RequestIdExpired" and made and not lost:
-                    del request["requestId"]
-                elif e.code != "unavailable" or time.monotonic() > deadline:
-                    raise
-                lost = lost or e.code == "unavailable"
-            except (OSError, http.client.HTTPException):
-                if time.monotonic() > deadline:
-                    raise
-                lost = True
-            self._at += 1
-            time.sleep(0.05)
+    def service(self, generated: type[Service]) -> Service:
+        """Return the calls of a service, such as VMServiceClientSync of blixard.v1.vm_connect."""
+        return generated(Servers.URL, http_client=SyncClient(self._servers), interceptors=[self], send_compression=None)
 
-    def follow(self, kind: str, labels: dict[str, str] | None = None) -> Iterator[tuple[int, list[Any]]]:
+    def follow(self, kind: Kind, labels: dict[str, str] | None = None) -> Iterator[tuple[int, list]]:
         """Yield all resources of a kind, and again after each change, with the revision.
 
         After a change of your own, ignore lists with a lower revision than its answer.
         """
-        known: dict[str, Any] = {}  # by uid
-        revision = 0
+        field = kind.name.lower() + "s"  # of WatchResponse
         while True:
-            step = dict(known) if revision else {}
+            by_uid = {}
             try:
-                for part in self._stream([kind], revision, labels):
-                    for r in part.get("removed", []):
-                        step.pop(r["uid"], None)
-                    for r in part.get(kind + "s", []):
-                        step[r["uid"]] = r
-                    if "revision" in part:
-                        known, revision = dict(step), int(part["revision"])
-                        yield revision, list(known.values())
-            except BlixardError as e:
-                if e.reason != "Compacted":
+                for part in self.watch([kind], labels=labels):
+                    for removal in part.removed:
+                        by_uid.pop(removal.uid, None)
+                    for resource in getattr(part, field):
+                        by_uid[resource.uid] = resource
+                    if part.revision:
+                        yield part.revision, list(by_uid.values())
+            except ConnectError as error:
+                if reason_of(error) != "Compacted":
                     raise
-                revision = 0  # read everything again
 
-    def watch(self, kinds: list[str], revision: int = 0, labels: dict[str, str] | None = None) -> Iterator[api.WatchResponse]:
+    def watch(self, kinds: list[Kind], revision: int = 0, labels: dict[str, str] | None = None) -> Iterator[WatchResponse]:
         """Yield what changed after a revision, and then every later change.
 
-        kinds are vm, node, volume, network, snapshot, image and event. After a break, the
-        watch continues at another server. BlixardError with the reason Compacted: list again.
+        After a break, the watch continues at another server. An error with the reason Compacted means: list again.
         """
+        watches = self.service(WatchServiceClientSync)
         while True:
-            for step in self._stream(kinds, revision, labels):
-                yield step
-                revision = int(step.get("revision", revision))
+            server = self._servers.current
 
-    def _stream(self, kinds: list[str], revision: int, labels: dict[str, str] | None) -> Iterator[Any]:
-        """Yield the answers of one server until the connection breaks."""
-        query = [("kind", k) for k in kinds] + [("label", f"{k}={v}") for k, v in (labels or {}).items()]
-        try:
-            for line in self._send("/v1/watch?" + urllib.parse.urlencode([*query, ("revision", revision)])):
-                step = json.loads(line)
-                if "error" in step:
-                    break
-                yield step
-        except BlixardError as e:
-            if e.code != "unavailable":
-                raise
-        except (OSError, http.client.HTTPException, ValueError):
-            pass
-        self._at += 1
-        time.sleep(0.05)
-
-    def _known(self) -> int:
-        """Return a revision of the cluster, for a request id."""
-        if not self._revision:
-            self._send("/blixard.v1.NodeService/ListNodes", {"pageSize": 1}).close()
-        return self._revision
-
-    def _send(self, path: str, message: Any = None) -> http.client.HTTPResponse:
-        server = self.servers[self._at % len(self.servers)]
-        request = urllib.request.Request(
-            (server if "://" in server else f"https://{server}") + path,
-            data=None if message is None else json.dumps(message).encode(),
-            headers={"Content-Type": "application/json"},
-        )
-        if self.token:
-            request.add_unredirected_header("Authorization", f"Bearer {self.token}")
-        try:
-            # A server sends something at least every 10 s.
-            response = urllib.request.urlopen(request, timeout=min(self.timeout, 12), context=self.tls)
-        except urllib.error.HTTPError as e:
-            with e:
-                body = e.read()
-            self._learn(e.headers)
+            # Only the last part of a step has a revision. The next server repeats an incomplete step.
+            step = []
             try:
-                error = json.loads(body)
-            except ValueError:
-                error = {}
-            raise BlixardError(error.get("code", "unavailable"), e.headers.get("Blixard-Reason", ""), error.get("message", str(e))) from None
-        self._learn(response.headers)
-        if response.url == request.full_url and request.type == "https":
-            self._learn_servers(server, response.headers.get("Blixard-Servers", ""))
-        return response
+                for part in watches.watch(WatchRequest(kinds=kinds, revision=revision, labels=labels)):
+                    step.append(part)
+                    if part.revision:
+                        revision = part.revision
+                        yield from step
+                        step = []
+            except ConnectError as error:
+                if _is_refusal(error):
+                    raise
+            self._servers.leave(server)
 
-    def _learn_servers(self, sender: str, header: str) -> None:
-        named = [a for a in header.split(",") if a and "/" not in a]
-        if not named:
-            return
-        self._kept = [a for a in self._kept if a.removeprefix("https://") not in named]
-        self.servers = self._kept + named
-        sender = sender if sender in self._kept else sender.removeprefix("https://")
-        self._at = self.servers.index(sender) if sender in self.servers else 0
+    def intercept_unary_sync(self, call_next, request, ctx):
+        """Repeat a call until a server answers it. Connect calls this method."""
+        timeout = self._timeout if ctx.timeout_ms is None else ctx.timeout_ms / 1000
+        deadline = time.monotonic() + timeout
 
-    def _learn(self, headers: Any) -> None:
-        self._revision = int(headers.get("Blixard-Revision", 0)) or self._revision
+        needs_id = getattr(request, "request_id", None) == ""
+        if needs_id:
+            self._set_request_id(ctx)
+
+        may_be_executed = False
+        while True:
+            server = self._servers.current
+            try:
+                return call_next(request, ctx)
+            except ConnectError as error:
+                if time.monotonic() > deadline:
+                    raise
+
+                # With a new id, the cluster would execute the change again if it has executed an earlier attempt.
+                can_renew_id = needs_id and not may_be_executed
+                if can_renew_id and reason_of(error) == "RequestIdExpired":
+                    self._set_request_id(ctx)
+                elif _is_refusal(error):
+                    raise
+                else:
+                    may_be_executed = True
+            self._servers.leave(server)
+
+    def _set_request_id(self, ctx) -> None:
+        revision = self._servers.revision
+        if not revision:
+            cluster = self.service(ClusterServiceClientSync)
+            timeout_ms = None if ctx.timeout_ms is None else int(ctx.timeout_ms)
+            revision = cluster.get_revision(GetRevisionRequest(), timeout_ms=timeout_ms).revision
+        ctx.request_headers["Blixard-Request-Id"] = f"{revision}-{secrets.token_hex(16)}"

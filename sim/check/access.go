@@ -16,11 +16,7 @@ type accessChecker struct {
 	model    *rightsModel
 }
 
-const (
-	withinRights = WithinRights
-	onlyMembers  = OnlyMembers
-	notForged    = "a forged message has no effect"
-)
+const notForged = "a forged message has no effect"
 
 func (ck *accessChecker) subscribe(w *env) {
 	ck.model = newRightsModel(w.World)

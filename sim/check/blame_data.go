@@ -32,8 +32,8 @@ func newDataLosses(w *world.World) *dataLosses {
 	return l
 }
 
-// CheckEntry checks the disks and volumes that the newest entry reports as lost.
-func (l *dataLosses) CheckEntry(before newest.Records, changes []cluster.Change) {
+// checkEntry checks the disks and volumes that the newest entry reports as lost.
+func (l *dataLosses) checkEntry(before newest.Records, changes []cluster.Change) {
 	const lost = logv1.VolumePhase_VOLUME_PHASE_LOST
 	w := l.w
 	for _, c := range changes {

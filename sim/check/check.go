@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -48,7 +47,7 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"instances", "intent", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "placed", "policy", "prompt", "queries",
+	"instances", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "orders", "placed", "policy", "prompt", "queries",
 	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares", "shims",
 	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
 	"updates", "volumes", "votes", "watch", "witness", "writable-layers",
@@ -68,15 +67,13 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.disks, &e.images, &writableLayersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &intentChecker{}, &blameChecker{},
+		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
+		&promptChecker{}, &servicesChecker{},
 	} {
 		c.subscribe(e)
 	}
-	subscribePrompt(w, func() { e.checks["prompt"]++ })
-	subscribeServices(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
-	subscribeAudits(auditSite{World: w, Before: &e.before, Checks: e.checks, HasEffect: func(cmd *logv1.Command, resp *logv1.Response) bool {
-		return hasRequestedValues(cmd, resp) && tagsMismatch(cmd, resp) == ""
-	}})
+	subscribeAudits(e)
+
 	onGap(e, func(s *cluster.State) { e.before = newest.RecordsOf(s) })
 	on(e, func(entry world.EntryApplied) {
 		for _, c := range entry.Changes {
@@ -147,9 +144,6 @@ func (c *Checkers) FitsNowhere(name string) bool {
 
 // LeaseRecoveryLimit returns how long a connected host may be without a lease.
 func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
-
-// StartWatcher starts a client that watches the cluster, and checks what it receives.
-func (c *Checkers) StartWatcher() { startWatcher(c.w.World, func() { c.Count("watch") }) }
 
 // Count counts a check that another package has made.
 func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }

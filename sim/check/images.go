@@ -15,15 +15,14 @@ import (
 // imagesChecker checks that a tag names one container image. Only a complete pull moves the tag, and only a
 // user removes it.
 //
-// A VM gets the image that its tag names at its creation, and keeps its kernel. Package updates checks the images of later generations.
+// A VM gets the image that its tag names at its creation, and keeps its kernel. updatesChecker checks the images of later generations.
 type imagesChecker struct {
 	images map[string]*logv1.ArtifactRecord // container images, by digest
 }
 
 const (
-	oneImage   = "a tag names one image"
-	keepsTag   = "a tag changes only on request"
-	keepsImage = KeepsImage
+	oneImage = "a tag names one image"
+	keepsTag = "a tag changes only on request"
 )
 
 func (ck *imagesChecker) subscribe(w *env) {
@@ -100,6 +99,6 @@ func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
 		}
 	} else if c.Old.WrittenSpec.GetContainer() != nil &&
 		(root != bootspec.RootOf(was).Source.Digest && c.Old.SpecGeneration == c.New.SpecGeneration || is.Kernel.Digest != was.Kernel.Digest) {
-		w.FailRun(keepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
+		w.FailRun(KeepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
 	}
 }

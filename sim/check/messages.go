@@ -18,18 +18,18 @@ type daemonModel struct {
 	deadlines   map[uint32]int64 // of the leases that the daemon has extended in epoch, by length
 }
 
-func subscribeMessages(w auditSite) {
+func subscribeMessages(w *env) {
 	models, rounds, leaders := map[*world.Machine]*daemonModel{}, map[string]bool{}, map[[2]uint64]uint64{}
-	world.Observe(w.World, func(e world.DaemonStarted) {
+	on(w, func(e world.DaemonStarted) {
 		models[e.Daemon.Machine] = &daemonModel{forwardedAt: map[string]int64{}, deadlines: map[uint32]int64{}}
 	})
-	world.Observe(w.World, func(e world.NodeStepped) {
+	on(w, func(e world.NodeStepped) {
 		why := ""
 		if len(e.Output.Messages)+len(e.Output.Actions) > 0 {
 			why = models[e.Daemon.Machine].step(&e, rounds)
 		}
 		if why == "" && w.Steps%64 == 0 {
-			w.Checks["messages"]++
+			w.checks["messages"]++
 			why = checkDaemonStatus(e.Daemon.Node, leaders)
 		}
 		if why != "" {

@@ -11,21 +11,50 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
-
-// This file is the checker "intent". Other checkers read from the records what users have ordered, such as
-// whether a VM should run, or whether its disks may be deleted. This one checks those fields against the requests:
-//
-//   - A field changes only in an entry whose request is about it, and then has the requested value.
-//   - A restored cluster has the fields of its backup. So the models of other checkers can continue from its records.
 
 // The promises about the orders of users.
 const (
 	ChangesOnRequest = "an order changes only on request"
 	RestoresOrders   = "a restore keeps the orders of its backup"
 )
+
+// ordersChecker compares the records with the requests. Other checkers read from the records what users have ordered,
+// such as whether a VM should run, or whether its disks may be deleted. So they rely on these rules:
+//   - A field changes only in an entry whose request is about it, and then has the requested value.
+//   - A client gets the answer that the log has.
+//   - A restored cluster has the fields of its backup.
+type ordersChecker struct {
+	answers map[string]*logv1.Response // the first one, by principal and request id
+	saved   newest.Records             // from a restore until its first state
+}
+
+func (ck *ordersChecker) subscribe(w *env) {
+	eachGeneration(w, func() { ck.answers = map[string]*logv1.Response{} })
+	on(w, func(e world.EntryApplied) {
+		w.checks["orders"]++
+		checkOrders(w.World, w.before, e.Changes, w.access.acceptedCommand(e.Changes))
+		if cmd, resp := w.requestOf(e.Changes); cmd != nil {
+			key := cmd.Principal + "\x00" + cmd.RequestId
+			ck.answers[key] = cmp.Or(ck.answers[key], resp)
+		}
+	})
+	on(w, func(e client.OperationEnded) {
+		op, want := e.Operation, ck.answers[e.Operation.Key]
+		if want != nil && !op.Unknown && op.Verb != client.UploadArchive && // an upload ends with the answer to its second request
+			(op.Revision != want.Revision || op.Error.GetReason() != want.Error.GetReason() || op.VM.GetUid() != want.GetVm().GetUid()) {
+			w.FailRun("a retry gets the first answer", "%v, and the log has %v", op, want)
+		}
+	})
+	on(w, func(world.RestoreBegun) { ck.saved = w.Saved })
+	onGap(w, func(s *cluster.State) {
+		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(s))
+		ck.saved = nil
+	})
+}
 
 // sessionLife is how long a session lasts without a renewal.
 const sessionLife = uint64(20 * time.Second)

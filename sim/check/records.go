@@ -27,19 +27,19 @@ type recordsEntry struct {
 	wrong    string // the first field that has broken its rule
 }
 
-func subscribeRecords(w auditSite) {
+func subscribeRecords(w *env) {
 	log := map[uint64][][]byte{}          // the durable versions of each entry that is not applied yet
 	stored := map[string]cluster.Change{} // the last change of each key, with its encoding at that time
 	checksAll := false                    // a node was renamed or deleted, which affects unchanged records
-	world.Observe(w.World, func(world.ClusterLost) { clear(log); clear(stored) })
-	world.Observe(w.World, func(e world.EntryStored) {
+	on(w, func(world.ClusterLost) { clear(log); clear(stored) })
+	on(w, func(e world.EntryStored) {
 		if index := binary.BigEndian.Uint64(e.Key); index > w.Newest.Index {
 			log[index] = append(log[index], e.Value)
 		}
 	})
-	world.Observe(w.World, func(a world.EntryApplied) {
+	on(w, func(a world.EntryApplied) {
 		n := &w.Newest
-		e := &recordsEntry{before: *w.Before, meta: n.Meta, node: func(id uint64) *logv1.Node { return n.Nodes[id] }}
+		e := &recordsEntry{before: w.before, meta: n.Meta, node: func(id uint64) *logv1.Node { return n.Nodes[id] }}
 		if !e.decode(log[n.Index]) {
 			w.FailRun(FollowsEntry, "index %d: no disk has the entry with the applied term %d", n.Index, n.Meta.AppliedTerm)
 		}
@@ -67,7 +67,7 @@ func subscribeRecords(w auditSite) {
 			}
 		}
 		checksAll = checksAll || slices.ContainsFunc(n.ChangedNodes, func(id uint64) bool { return e.before.Node(id).GetName() != e.node(id).GetName() })
-		w.Checks["records"]++
+		w.checks["records"]++
 		if why := e.check(changed); why != "" {
 			w.FailRun(FollowsEntry, "index %d: %s", n.Index, why)
 		}
@@ -75,7 +75,7 @@ func subscribeRecords(w auditSite) {
 			w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", n.Index, e.wrong, e.cmd.GetHostReport())
 		}
 	})
-	world.Observe(w.World, func(f world.StateFollowed) {
+	on(w, func(f world.StateFollowed) {
 		if checksAll = checksAll || f.Gap; checksAll && f.State.Revision() >= w.Newest.Index {
 			checksAll = false
 			if why := checkChangedRecords(f.State); why != "" {

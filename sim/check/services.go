@@ -14,11 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
-// This file is the checker "services": the addresses of services, and which replicas get connections.
-//
-// The checker compares the plans of the hosts with the guests themselves, and uses no decision of package core/network.
-
-// The promises of the checker.
+// The promises about services.
 const (
 	ServiceKeepsAddress = "a service keeps its own address"
 	OnlyHealthyReplicas = "a service leads to healthy replicas"
@@ -28,12 +24,12 @@ const (
 
 const serving = logv1.ReplicaState_REPLICA_STATE_SERVING
 
+// servicesChecker checks the addresses of services, and which replicas get connections. The checker compares the
+// plans of the hosts with the guests themselves, and uses no decision of core/network.
 type servicesChecker struct {
-	*world.World
-	count        func()
-	keepsRunning func(*world.Guest) bool
-	stops        map[*world.Guest]*replicaStop
-	shutDownAt   map[uint64]uint64 // by node id: the last entry after which the host was shut down
+	*env
+	stops      map[*world.Guest]*replicaStop
+	shutDownAt map[uint64]uint64 // by node id: the last entry after which the host was shut down
 }
 
 // replicaStop is the time from the entry that requires the end of a guest to its stop signal.
@@ -44,17 +40,16 @@ type replicaStop struct {
 	wasIdle bool  // the agent has reported no connections
 }
 
-// subscribeServices starts the checker. keepsRunning reports whether the newest state requires a guest to continue.
-func subscribeServices(w *world.World, count func(), keepsRunning func(*world.Guest) bool) {
-	ck := &servicesChecker{w, count, keepsRunning, map[*world.Guest]*replicaStop{}, map[uint64]uint64{}}
-	world.Observe(w, ck.onEntry)
-	world.Observe(w, func(e world.GuestStarted) {
+func (ck *servicesChecker) subscribe(w *env) {
+	*ck = servicesChecker{env: w, stops: map[*world.Guest]*replicaStop{}, shutDownAt: map[uint64]uint64{}}
+	on(w, ck.onEntry)
+	on(w, func(e world.GuestStarted) {
 		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
 			ck.noteStops(e.Guest.Instance.UID)
 		}
 	})
-	world.Observe(w, ck.onAction)
-	world.Observe(w, ck.onObserved)
+	on(w, ck.onAction)
+	on(w, ck.onObserved)
 }
 
 // OtherReplicas returns the other replicas of a VM's service.
@@ -81,7 +76,7 @@ func (ck *servicesChecker) onEntry(world.EntryApplied) {
 		if vm.Spec.Service == "" {
 			continue
 		}
-		ck.count()
+		ck.checks["services"]++
 		for _, g := range ck.RunningGuests[vm.Uid] {
 			if g.Dir.Guest != g || g.Instance.Index != vm.Placement.GetIncarnation().GetIndex() || g.Instance.Attempt != vm.Status.GetAttempt() {
 				continue
@@ -107,7 +102,7 @@ func (ck *servicesChecker) noteStops(uid string) {
 		}
 	}
 	for _, g := range guests {
-		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.keepsRunning(g) {
+		if ck.stops[g] == nil && g.Dir.Guest == g && !shouldKeepRunning(ck.env, g.Machine, g.Dir) {
 			ck.stops[g] = &replicaStop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
 		}
 	}
@@ -186,7 +181,8 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.Networks) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
 		return
 	}
-	if ck.count(); !s.wasIdle {
+	ck.checks["services"]++
+	if !s.wasIdle {
 		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", m.Name, a.Assignment.Name)
 	}
 	for _, other := range ck.Machines {

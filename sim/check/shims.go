@@ -13,19 +13,19 @@ type shimModel struct {
 	pending map[[2]uint64]int // the requests without a reply, by connection and id
 }
 
-func subscribeShims(w auditSite) {
+func subscribeShims(w *env) {
 	models := map[*world.Shim]*shimModel{}
-	world.Observe(w.World, func(e world.ShimStepping) {
+	on(w, func(e world.ShimStepping) {
 		s := e.Shim
 		if models[s] == nil {
 			models[s] = &shimModel{pending: map[[2]uint64]int{}}
 		}
-		w.Checks["shims"]++
+		w.checks["shims"]++
 		if why := models[s].step(s, e.Input); why != "" {
 			w.FailRun(ShimRules, "%s: the shim of %s %s\nstate: %+v\ninput: %+v", s.Machine.Name, s.Dir.UID, why, s.Logic, e.Input)
 		}
 	})
-	world.Observe(w.World, func(e world.PageWritten) {
+	on(w, func(e world.PageWritten) {
 		if e.Old != 0 {
 			return
 		}

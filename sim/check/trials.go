@@ -22,17 +22,17 @@ import (
 // entriesPerTrial is the average distance between two trials.
 const entriesPerTrial = 4
 
-func subscribeTrials(w auditSite) {
+func subscribeTrials(w *env) {
 	r, seen := chance.Stream(w.Config.Seed, "trials"), uint64(0)
-	world.Observe(w.World, func(f world.StateFollowed) {
+	on(w, func(f world.StateFollowed) {
 		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
 			if seen = index; r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
-				w.Checks["trials"]++
+				w.checks["trials"]++
 				if users := f.State.Users(); len(users) > 0 && r.IntN(4) == 0 {
 					role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
 					tryCommandAs(w, f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
 				} else if r.IntN(8) > 0 || !tryLateStart(w, r, f.State) {
-					tryCommand(w, f.State.Freeze(), *w.Before, drawOp(r, f.State))
+					tryCommand(w, f.State.Freeze(), w.before, drawOp(r, f.State))
 				}
 			}
 		}
@@ -95,7 +95,7 @@ func pickRecord[T any](r *rand.Rand, all func(func(*T) bool)) *T {
 }
 
 // nextCommand returns the command of an operation, for the next entry of a state.
-func nextCommand(w auditSite, s *cluster.State, op proto.Message) *logv1.Command {
+func nextCommand(w *env, s *cluster.State, op proto.Message) *logv1.Command {
 	cmd := client.NewOperation(op).Command
 	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", s.Revision(), 0), []byte{1}
 	cmd.LoggedTime, cmd.WallTime = s.Meta().LoggedTime+1, w.Now
@@ -106,7 +106,7 @@ func nextCommand(w auditSite, s *cluster.State, op proto.Message) *logv1.Command
 }
 
 // tryCommandAs gives a user a role in a copy of the newest state, and checks whether the user may send an operation.
-func tryCommandAs(w auditSite, fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
+func tryCommandAs(w *env, fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
 	last := fork.Meta()
 	if user.Key == "" || fork.NeedsPlaceOp() { // the first entry would change the records
 		return
@@ -119,7 +119,7 @@ func tryCommandAs(w auditSite, fork *cluster.State, op proto.Message, user *logv
 		withRole = newest.RecordsOf(fork)
 	}
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
-	promise, why := checkRole(*w.Before, cmd, role, resp.Error)
+	promise, why := checkRole(w.before, cmd, role, resp.Error)
 	if promise == "" && withRole != nil {
 		countRefusal(w, resp)
 		promise, why = refusals.Check(withRole, cmd, resp.Error)
@@ -129,14 +129,14 @@ func tryCommandAs(w auditSite, fork *cluster.State, op proto.Message, user *logv
 	}
 }
 
-func countRefusal(w auditSite, resp *logv1.Response) {
+func countRefusal(w *env, resp *logv1.Response) {
 	if resp.Error != nil {
 		w.CountEvent("Refused" + resp.Error.Reason)
 	}
 }
 
 // tryCommand applies an operation to a copy of a state, which has the records before.
-func tryCommand(w auditSite, fork *cluster.State, before newest.Records, op proto.Message) {
+func tryCommand(w *env, fork *cluster.State, before newest.Records, op proto.Message) {
 	last, cmd := fork.Meta(), nextCommand(w, fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
 	e := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
@@ -145,7 +145,8 @@ func tryCommand(w auditSite, fork *cluster.State, before newest.Records, op prot
 	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm().GetNamePrefix() != "" { // package refusals leaves out validation
 		why = fmt.Sprint("is valid, and is refused: ", resp.Error)
 	} else if resp.Error == nil {
-		if e.accepted = cmd; !w.HasEffect(cmd, resp) {
+		e.accepted = cmd
+		if !hasRequestedValues(cmd, resp) || tagsMismatch(cmd, resp) != "" {
 			why = fmt.Sprint("has no effect: ", resp)
 		}
 	}

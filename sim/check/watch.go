@@ -14,8 +14,6 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// This file is the checker "watch": a client that follows the changes of the cluster.
-
 // watcher is a client that checks watches. At every revision, its copy must equal the state, and a
 // step must contain no duplicates. Revisions only grow, also across servers. After a restore, the
 // watcher's old position must force a complete read.
@@ -24,8 +22,7 @@ import (
 // waits for changes in the server's local state. The watcher is sometimes slow, and changes servers
 // after a timeout or at random.
 type watcher struct {
-	w               *world.World
-	onCheck         func()
+	w               *env
 	rand            *rand.Rand
 	server          int // the index of its server
 	watchedRevision uint64
@@ -48,9 +45,9 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 
 const watchTimeout = 4 * time.Second
 
-// startWatcher adds a watcher to a world. onCheck is called for each comparison with the state.
-func startWatcher(w *world.World, onCheck func()) {
-	x := &watcher{w: w, onCheck: onCheck, rand: w.Stream("watcher")}
+// StartWatcher starts a client that watches the cluster, and checks what it receives.
+func (c *Checkers) StartWatcher() {
+	x := &watcher{w: c.w, rand: c.w.Stream("watcher")}
 	x.resetCopy()
 	x.followEvents()
 	x.schedulePoll(0)
@@ -59,12 +56,12 @@ func startWatcher(w *world.World, onCheck func()) {
 // followEvents records the events of the log, also those that the state drops in the same entry.
 func (x *watcher) followEvents() {
 	x.eventsAfter = x.w.Newest.Index
-	world.Observe(x.w, func(e world.StateLoaded) {
+	on(x.w, func(e world.StateLoaded) {
 		if e.Gap {
 			x.events, x.eventsAfter = nil, e.State.Revision()
 		}
 	})
-	world.Observe(x.w, func(e world.EntryApplied) {
+	on(x.w, func(e world.EntryApplied) {
 		for i := range e.Changes {
 			if _, ok := e.Changes[i].Record.(*logv1.Event); ok {
 				x.events = append(x.events, e.Changes[i].Index)
@@ -223,7 +220,7 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	}
 	from := x.watchedRevision
 	x.watchedRevision = v.Revision()
-	x.onCheck()
+	x.w.checks["watch"]++
 	if why := x.findDifference(v); why != "" || duplicate != "" {
 		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, duplicate)
 	}

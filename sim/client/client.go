@@ -298,7 +298,7 @@ func (c *client) finishOp(r *core.Reply) {
 		op.recordResult(r)
 		w.HashValue(op.Revision)
 	}
-	if op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED { // the sequential model has no roles: see package rights
+	if op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED { // the sequential model has no roles: see the checker "access"
 		c.pool.History = slices.DeleteFunc(c.pool.History, func(o *Operation) bool { return o == op })
 	}
 	world.Emit(w, OperationEnded{Operation: op})

@@ -10,7 +10,7 @@ import (
 
 // This file records which fields of the log's commands a run has set.
 //
-// A field that no seed sets is not simulated. So a long soak lists each such field, unless this package
+// A field that no seed sets is not simulated. So a long soak lists each such field, unless this file
 // has a reason for it.
 
 // UsedFields are the fields of commands that had another value than their default in some

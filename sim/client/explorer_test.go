@@ -32,6 +32,6 @@ func TestExplorersSetEveryField(t *testing.T) {
 		messages = append(messages, f.Message())
 	}
 	for _, name := range used.Missing(messages...) {
-		t.Errorf("explorers never set %s: add values for it to vocabulary, or a reason to sim/client", name)
+		t.Errorf("explorers never set %s: add values for it to vocabulary, or a reason to unusedReasons", name)
 	}
 }

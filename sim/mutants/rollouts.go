@@ -6,6 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/fault"
 )
@@ -15,8 +16,8 @@ var earlyFence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVm
 
 var rolloutBugs = []Mutant{
 	{Name: "MonitorNeverEnds", What: "a deploy with a monitor time times out", Caught: []string{deployer.Succeeds}, Harder: sim.Deploys},
-	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{deployer.NoMix}, Story: deployWakesUp},
-	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{deployer.OneAtATime}, Story: releaseVersions},
+	{Name: "EndedSessionChanges", What: "a deploy continues after it has lost its lock", Caught: []string{check.NoMix}, Story: deployWakesUp},
+	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{check.OneAtATime}, Story: releaseVersions},
 	{Name: "FailureIsNotUndone", What: "a failed deploy rolls nothing back", Caught: []string{deployer.Undone}, Story: releaseVersions},
 	{Name: "DataAreRolledBack", What: "a failed deploy rolls a database back", Caught: []string{deployer.KeepsData}, Story: releaseVersions},
 	{Name: "SurplusReplicaStays", What: "a lower number of replicas deletes none", Caught: []string{deployer.Complete}, Story: releaseVersions},

@@ -7,7 +7,7 @@
 //
 // A request without a possible refusal must be accepted. If several apply, the cluster may return any of them.
 // A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements judge the other obstacles.
-// Package rights predicts the refusals for roles. Errors that depend only on the request are left to unit tests.
+// The checker "access" predicts the refusals for roles. Errors that depend only on the request are left to unit tests.
 package refusals
 
 import (

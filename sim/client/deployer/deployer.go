@@ -1,4 +1,4 @@
-// Package deployer has the simulated users of 'blixard deploy', and the checker "rollouts".
+// Package deployer has the simulated users of 'blixard deploy'.
 //
 // A user runs package rpc/deploy/rollout itself. Only the transport differs from rpc/deploy: requests become commands
 // here, a read takes the leader's state, and no image is prefetched.
@@ -36,6 +36,8 @@ type Deploy struct {
 	KillAt, StallAt int
 	// AfterHealing lets the command run outside of the phase with faults. Any other is killed at the end of that phase.
 	AfterHealing bool
+	// Session is the id of the session that holds the lock of the deploy.
+	Session uint64
 
 	// Ended is set at any end, and Finished if the rollout has reached its last step.
 	Ended, Finished bool
@@ -45,7 +47,6 @@ type Deploy struct {
 	then               func()
 	plan               *rollout.Plan
 	rollout            *rollout.Rollout
-	session            uint64
 	changes            int
 	renewedAt, beganAt int64 // beganAt is of the step
 	recoveryFailed     bool
@@ -106,7 +107,7 @@ func (u *User) Begin(d *Deploy) {
 			d.end("DeployExcluded")
 			return
 		}
-		d.session, d.renewedAt = op.Revision, u.w.Now
+		d.Session, d.renewedAt = op.Revision, u.w.Now
 		d.read(func(view *cluster.State) { d.provide(missingImages(view)) })
 	})
 }
@@ -162,7 +163,7 @@ func (d *Deploy) provide(ops []*client.Operation) {
 			d.release("DeployRefused")
 			return
 		}
-		d.user.w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.session, d.Source, d.Options.Rollback))
+		d.user.w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
 		world.Emit(d.user.w, Planned{Deploy: d})
 		d.rollout = rollout.New(d.plan)
 		d.next(rollout.Result{})
@@ -170,14 +171,14 @@ func (d *Deploy) provide(ops []*client.Operation) {
 }
 
 func (d *Deploy) release(event string) {
-	d.send(client.NewOperation(&logv1.SessionOp{Id: d.session, End: true}), func(*client.Operation) { d.end(event) })
+	d.send(client.NewOperation(&logv1.SessionOp{Id: d.Session, End: true}), func(*client.Operation) { d.end(event) })
 }
 
 func (d *Deploy) next(res rollout.Result) {
 	w := d.user.w
 	if w.Now-d.renewedAt > renewal {
 		d.renewedAt = w.Now
-		d.send(client.NewOperation(&logv1.SessionOp{Id: d.session}), func(*client.Operation) { d.next(res) })
+		d.send(client.NewOperation(&logv1.SessionOp{Id: d.Session}), func(*client.Operation) { d.next(res) })
 		return
 	}
 	res.NowMs = w.Now / int64(time.Millisecond)
@@ -237,7 +238,7 @@ func (d *Deploy) createAll(view *cluster.State, requests []*blixardv1.CreateVMRe
 
 func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollout.Result)) {
 	op, delay := operationOf(req), int64(0)
-	op.Command.IfSession = d.session
+	op.Command.IfSession = d.Session
 	if d.changes++; d.changes == d.KillAt {
 		d.end("DeployKilled")
 		return

@@ -122,8 +122,8 @@ func missingImages(view *cluster.State) (ops []*client.Operation) {
 	return ops
 }
 
-// serviceOf returns the service of a VM of the project, or "".
-func serviceOf(vm *logv1.VM) string {
+// ServiceOf returns the service of a VM of the project, or "".
+func ServiceOf(vm *logv1.VM) string {
 	if name := strings.TrimRight(vm.GetName(), "-1234"); name == Web || name == DB || name == Nix {
 		return name
 	}
@@ -131,11 +131,11 @@ func serviceOf(vm *logv1.VM) string {
 }
 
 // IsOfProject reports whether a VM has a name of the project.
-func IsOfProject(vm *logv1.VM) bool { return serviceOf(vm) != "" }
+func IsOfProject(vm *logv1.VM) bool { return ServiceOf(vm) != "" }
 
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {
-	if vm := w.Newest.VMByUID(g.Dir.UID); serviceOf(vm) != "" && vm.SpecGeneration == g.Dir.SpecGeneration && versionOf(vm.Spec) == BrokenVersion {
+	if vm := w.Newest.VMByUID(g.Dir.UID); ServiceOf(vm) != "" && vm.SpecGeneration == g.Dir.SpecGeneration && versionOf(vm.Spec) == BrokenVersion {
 		g.Unhealthy, g.Dir.Unhealthy = true, true
 	}
 }

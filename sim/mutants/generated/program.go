@@ -19,7 +19,7 @@ const module = "github.com/blixard/blixard/"
 
 // pure are the packages that get bugs.
 var pure = []string{
-	"core", "core/cluster", "core/placement", "core/record", "core/record", "core/record", "core/schedule", "core/vmspec", "vmm", "vmm/shim",
+	"core", "core/cluster", "core/placement", "core/record", "core/schedule", "core/vmspec", "vmm", "vmm/shim",
 }
 
 // tree is the source of the pure packages.

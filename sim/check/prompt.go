@@ -2,14 +2,64 @@ package check
 
 import (
 	"slices"
+	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
+
+// PlacedPromptly is the promise against missed wake-ups.
+const PlacedPromptly = "work does not wait for an unrelated event"
+
+// promptChecker finds VMs that wait although a host could take them. The checker judges single entries, so it also
+// works while faults overlap.
+type promptChecker struct{ checkedAt int64 }
+
+func (ck *promptChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) {
+		if e.State.Revision() != w.Newest.Index {
+			return
+		}
+		checkPromptEvacuation(w.World, e.State)
+
+		isDue := w.Now-ck.checkedAt > int64(time.Second)
+		if isDue && checkPrompt(w.World, e.State) {
+			ck.checkedAt = w.Now
+			w.checks["prompt"]++
+		}
+	})
+}
+
+// checkPrompt applies an unrelated request to a copy of the newest state s. The request must not place or move a VM.
+// checkPrompt reports whether any work was waiting.
+func checkPrompt(w *world.World, s *cluster.State) bool {
+	n, isDraining, node := &w.Newest, false, ""
+	for o := range s.Nodes {
+		isDraining, node = isDraining || o.Drain != nil && !o.Drain.Done, o.Name
+	}
+	if n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) == 0 && !isDraining {
+		return false
+	}
+	fork, index := s.Freeze(), n.Index
+	if op := s.DueRepairs(n.Meta.LoggedTime); op != nil { // the leader proposes them within a second
+		index++
+		fork.Apply(index, n.Meta.AppliedTerm, &logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+		if fork.Meta().PlaceMore || fork.Meta().DrainMore || fork.DueRepairs(n.Meta.LoggedTime) != nil {
+			return false
+		}
+	}
+	fork.Apply(index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: node}).Command)
+	fork.Events(index, func(e *logv1.Event) bool {
+		w.FailRun(PlacedPromptly, "index %d: only a change of a label leads to %s of %s on %s: %s", n.Index, e.Type, e.Vm, e.Node, text.Sentence(e.Message))
+		return false
+	})
+	return true
+}
 
 // checkPromptEvacuation checks that no VM without data stays down on a host that shuts down, if another host has room.
 // A new VM with the same spec, in a copy of the newest state s, shows whether one has.

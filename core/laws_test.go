@@ -14,97 +14,66 @@ import (
 
 const module = "github.com/blixard/blixard/"
 
-// layers orders the packages of this module, highest first. A package may import only those of later
-// lines. "dir/*" stands for the packages below dir that are not listed, which may import each other.
-var layers = []string{
-	"docs fuzz cmd/blixard/packaging/generate cmd/blixard/e2e cmd/blixard/labtest",
-
-	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
-	"cmd/blixard/cli cmd/blixard/cli/clitest",
-	"cmd/blixard/cli/browser",
-	"cmd/blixard/cli/vm cmd/blixard/cli/storage cmd/blixard/cli/cluster cmd/blixard/cli/fleet",
-	"cmd/blixard/cli/project",
-	"cmd/blixard/cli/draft cmd/blixard/cli/backupfile cmd/blixard/cli/docker",
-	"cmd/blixard/cli/session cmd/blixard/doctor",
-	"cmd/blixard/cli/vmview cmd/blixard/cli/contexts cmd/blixard/local",
-	"cmd/blixard/cli/output cmd/blixard/daemon",
-	"cmd/blixard/packaging cmd/blixard/failure cmd/blixard/version",
-
-	"sim/mutants sim/mutants/*",
-	"sim/report sim/shrink",
-	"sim",
-	"sim/drill",
-	"sim/check sim/fault",
-	"sim/check sim/check",
-	"sim/client/deployer",
-	"sim/check sim/check sim/check sim/check/refusals sim/check sim/check sim/check sim/check sim/check",
-	"sim/client sim/check/fit sim/world/mirrors",
-	"sim/world",
-	"sim/world/blocks sim/seed/clock sim/client sim/world/crashpoint sim/world/disk sim/seed/fieldtext sim/world sim/world/newest",
-	"sim/seed/chance sim/world/lan sim/mutants/mutant sim/world sim/seed/trace",
-
-	"rpc/rpctest",
-	"rpc",
-	"rpc/api rpc/client/web",
-	"rpc/hostapi",
-	"rpc/gate",
-	"rpc/backend rpc/client/* rpc/deploy/compose rpc/deploy",
-	"rpc/client rpc/peer rpc/resource rpc/deploy/specfile rpc/deploy/specfile/spectest",
-	"rpc/apierr rpc/chunk rpc/hostkey rpc/mtls rpc/socket",
-
-	"core/bolt core/bolt/disktest core/rehearse rpc/deploy/rollout",
-	"core",
-	"core/cluster",
-	"core/placement",
-	"core/index core/placement",
-	"core/placement core/record core/record core/access",
-	"core/cluster core/record core/copies core/network core/network core/access core/record core/member core/member",
-	"core/network core/index",
-	"core/network core/record core/record",
-	"core/record",
-	"core/vmspec",
-	"core/member core/schedule core/text/texttest",
-	"core/record core/sorted core/text",
-
-	"vmm/runner vmm/runner/hosttest",
-	"vmm/driver/microvm",
-	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guest/guestconn vmm/guest/guestconn",
-	"vmm/driver/*",
-	"vmm/storage/backup vmm/storage/templates vmm/runner vmm/runner/migrate vmm/network/router/routerproc",
-	"vmm/driver",
-	"vmm/storage vmm/network vmm/runner/isolate",
-	"vmm/network/*",
-	"vmm/storage/* vmm/runner/isolate/* vmm/nix vmm/oci vmm/guest/*",
-	"vmm",
-	"vmm vmm/guest vmm/oci/erofs vmm/network/egress vmm/shim/*",
-	"vmm/network/netplan vmm/hypervisor vmm/network/netplan vmm/storage/replica",
-	"vmm/bootspec vmm/shim",
-
-	"nixflake vmm/distro vmm/durable vmm/testtier",
-	"proto/*",
+// groups orders the packages of this module, highest first. A package may import those of its own group and of later
+// ones. A package belongs to the group that lists it, or else its nearest parent.
+var groups = []struct{ name, dirs string }{
+	{"programs", "cmd docs fuzz"},
+	{"runs of the simulator", "sim"},
+	{"checkers and faults", "sim/check sim/fault"},
+	{"simulated users", "sim/client sim/check/refusals sim/check/fit"},
+	{"the simulated world", "sim/world sim/seed sim/mutants/mutant"},
+	{"the API's server", "rpc"},
+	{"the API's clients", "rpc/client rpc/deploy rpc/resource rpc/apierr rpc/mtls rpc/socket"},
+	{"the node and its state", "core"},
+	{"the rules of the state", "core/access core/copies core/index core/member core/network core/placement core/record " +
+		"core/schedule core/sorted core/text core/vmspec"},
+	{"the runner", "vmm/runner"},
+	{"the parts of a host", "vmm vmm/runner/isolate vmm/runner/migrate"},
+	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/testtier"},
 }
 
-// forbiddenImports lists the imports that the layers would allow, as patterns for matchesAny.
-// Each package may import vmm/durable. sim/client/deployer may import rpc/resource, which only converts messages.
-var forbiddenImports = []struct{ from, to, reason string }{
-	{"sim sim/*", "rpc rpc/*", "the simulator runs the code below the I/O line"},
-	{"cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim", "sim sim/*", "production has no simulator and no planted bugs"},
-	{"cmd/blixard/cli cmd/blixard/cli/* rpc/deploy/specfile rpc/deploy/compose rpc/client/web", "proto/blixard/log/*", "commands and spec files use the public API"},
-	{"rpc/client rpc/client/* rpc/mtls", "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr", "other programs import these packages"},
-	{"cmd/blixard-guest", "vmm/guest/testparams vmm/guest/marks", "the agent in users' VMs has no test behaviour"},
+// forbiddenImports lists the imports that the groups would allow, as patterns for matchesAny.
+var forbiddenImports = []struct{ from, to, except, reason string }{
 	{
-		"cmd/* rpc rpc/* sim sim/* core core/* vmm/runner/hosttest",
-		"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
-		"only the runner chooses a driver",
+		from:   "sim sim/*",
+		to:     "rpc rpc/*",
+		except: "rpc/resource rpc/deploy/rollout",
+		reason: "the simulator runs the code below the I/O line",
+	},
+	{
+		from:   "cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim",
+		to:     "sim sim/*",
+		reason: "production has no simulator and no planted bugs",
+	},
+	{
+		from:   "cmd/blixard/cli cmd/blixard/cli/* rpc/deploy/specfile rpc/deploy/compose rpc/client/web",
+		to:     "proto/blixard/log/*",
+		reason: "commands and spec files use the public API",
+	},
+	{
+		from:   "rpc/client rpc/client/controller rpc/mtls",
+		to:     "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr rpc/resource rpc/deploy rpc/deploy/*",
+		except: "vmm/durable",
+		reason: "other programs import these packages",
+	},
+	{
+		from:   "cmd/blixard-guest",
+		to:     "vmm/guest/testparams vmm/guest/marks",
+		reason: "the agent in users' VMs has no test behaviour",
+	},
+	{
+		from:   "cmd/* rpc rpc/* sim sim/* core core/* vmm/runner/*",
+		to:     "vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
+		reason: "only the runner chooses a driver",
 	},
 }
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/copies", "core/member", "core/network", "core/cluster", "core/record", "core/record", "core/access", "core/record",
-	"core/member", "core/member", "core/placement", "core/placement", "core/placement", "core/record", "core/record", "core/record", "core/access",
-	"core/network", "core/record", "core/network", "core/rehearse", "rpc/deploy/rollout", "core/record", "core/schedule", "core/network", "core/sorted", "core/text", "core/vmspec",
-	"core/index", "core/index", "vmm", "vmm/bootspec", "vmm/network/netplan", "vmm/hypervisor", "vmm/network/netplan", "vmm/storage/replica", "vmm/shim", "vmm/storage/diskimage", "vmm",
+	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/member", "core/network", "core/placement",
+	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
+	"rpc/deploy/rollout",
+	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
 }
 
 var impureImports = []string{
@@ -132,38 +101,41 @@ func matchesAny(patterns, path string) bool {
 	})
 }
 
-// layerOf returns the index of a package in layers, or -1, and the word that stands for the package there.
-func layerOf(path string) (index int, word string) {
-	for word, dir := path, path; dir != "."; word = dir + "/*" {
-		if i := slices.IndexFunc(layers, func(line string) bool { return slices.Contains(strings.Fields(line), word) }); i >= 0 {
-			return i, word
+// groupOf returns the index of a package's group.
+func groupOf(t *testing.T, path string) int {
+	t.Helper()
+	for dir := path; dir != "."; dir = filepath.Dir(dir) {
+		for i, group := range groups {
+			if matchesAny(group.dirs, dir) {
+				return i
+			}
 		}
-		dir = filepath.Dir(dir)
 	}
-	return -1, ""
+	t.Fatalf("%s is in no group: add it to core/laws_test.go", path)
+	return 0
 }
 
-func TestImportsFollowLayers(t *testing.T) {
+func TestImportsFollowGroups(t *testing.T) {
 	for _, p := range loadPackages(t, 0, "...") {
-		from := strings.TrimPrefix(p.PkgPath, module)
-		fromLayer, fromWord := layerOf(from)
-		if fromLayer < 0 {
-			t.Errorf("%s is in no layer: add it to core/laws_test.go", from)
-			continue
-		}
 		for imported := range p.Imports {
-			to, inModule := strings.CutPrefix(imported, module)
-			if !inModule {
-				continue
+			if to, inModule := strings.CutPrefix(imported, module); inModule {
+				checkImport(t, strings.TrimPrefix(p.PkgPath, module), to)
 			}
-			if toLayer, toWord := layerOf(to); toLayer <= fromLayer && toWord != fromWord {
-				t.Errorf("%s must not import %s, which is not in a lower layer", from, to)
-			}
-			for _, f := range forbiddenImports {
-				if matchesAny(f.from, from) && matchesAny(f.to, to) && to != "vmm/durable" && (from != "sim/client/deployer" || to != "rpc/resource") {
-					t.Errorf("%s must not import %s: %s", from, to, f.reason)
-				}
-			}
+		}
+	}
+}
+
+func checkImport(t *testing.T, from, to string) {
+	t.Helper()
+	fromGroup := groupOf(t, from)
+	toGroup := groupOf(t, to)
+	if toGroup < fromGroup {
+		t.Errorf("%s (%s) must not import %s (%s)", from, groups[fromGroup].name, to, groups[toGroup].name)
+	}
+
+	for _, rule := range forbiddenImports {
+		if matchesAny(rule.from, from) && matchesAny(rule.to, to) && !matchesAny(rule.except, to) {
+			t.Errorf("%s must not import %s: %s", from, to, rule.reason)
 		}
 	}
 }

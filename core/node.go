@@ -53,7 +53,7 @@ type Config struct {
 	// KeepEntries is how many applied entries are kept in memory and on disk (default 10,000). Followers
 	// that lag further get a snapshot.
 	KeepEntries uint64
-	// PageRows limits the rows of the network table in one Grant (default nettable.PageRows).
+	// PageRows limits the rows of the network table in one Grant (default network.PageRows).
 	PageRows int
 	// Seed makes nonces and start numbers differ between runs of the process, and must be random. The
 	// simulator derives it from its own seed.

@@ -42,7 +42,7 @@ type server struct {
 	watches       watchers
 	leading       *leader // nil unless this server is the leader
 	lastLeader    uint64
-	batchBytes    int // retention.Limits.BatchBytes
+	batchBytes    int // record.Limits.BatchBytes
 	leadership    leadership
 	campaignTicks int // remaining ticks of campaigning after the leader's process exited
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
-// This file changes the Raft configuration, as package votes decides.
+// This file changes the Raft configuration, as package member decides.
 
 // confChangeRetry is the minimum time between proposals of configuration changes.
 const confChangeRetry = 500 * milli

@@ -73,7 +73,7 @@ func ShortLog(c *Config) {
 	c.Servers = 3
 }
 
-// SmallLimits lowers most limits of package retention, and the age of templates, so far that a short run reaches them.
+// SmallLimits lowers most of record.Limits, and the age of templates, so far that a short run reaches them.
 func SmallLimits(c *Config) {
 	r := chance.Stream(c.Seed, "limits")
 	c.Mix.Limits = record.Limits{

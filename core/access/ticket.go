@@ -9,8 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
-// This file decides which right a command requires, which requests a host may make to another node, and
-// whether a ticket for one is valid.
+// This file decides which requests a host may make to another node, and whether a ticket for one is valid.
 
 // TicketLifetime is how long a ticket is valid, in nanoseconds of logged time.
 const TicketLifetime = 60_000_000_000

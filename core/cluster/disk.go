@@ -216,7 +216,7 @@ func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	})
 }
 
-// renewRemoval sends owndisk.Disposal again to the host that a VM has moved from, which may still keep the
+// renewRemoval sends record.DisposalOf again to the host that a VM has moved from, which may still keep the
 // disks. The VM is the caller's own copy; own is as of tell.
 func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {

@@ -13,7 +13,7 @@ import (
 // hostBoot starts a new epoch for one boot of a host's kernel.
 //
 // The first epoch starts immediately. A later one usually requires a fence of the previous one, even
-// after a reboot: the new boot could be a clone of a running machine. Package epoch has the rules.
+// after a reboot: the new boot could be a clone of a running machine. Package member has the rules.
 func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
 	if old.GetHost() == nil || old.Lost || old.Host.Epoch != op.Epoch || op.BootId == "" {

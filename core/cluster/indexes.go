@@ -34,7 +34,7 @@ type indexes struct {
 	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers; see answerBytes
 	UnusedArtifacts sortedIndex[string, string] // unused since, digest -> digest
 	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
-	TableRows       sortedIndex[string, string] // nettable.Revision, record key -> record key
+	TableRows       sortedIndex[string, string] // network.RowRevision, record key -> record key
 
 	ImageByName      sortedIndex[string, string] // name -> digest
 	ImageByReference sortedIndex[string, string] // reference of a container image -> digest

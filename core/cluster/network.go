@@ -14,7 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Package ipam decides on ranges, addresses and published ports. Package nettable carries them to the hosts.
+// Package network decides on ranges, addresses and published ports, and carries them to the hosts.
 
 // Network returns a network by its name, or nil.
 func (s *State) Network(name string) *logv1.ClusterNetwork {

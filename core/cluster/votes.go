@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Voting returns the servers of a state, for the queries of package votes.
+// Voting returns the servers of a state, for the queries of package member.
 func (s *State) Voting() member.Group {
 	return member.Group{Meta: s.meta, Servers: slices.Collect(s.Servers)}
 }

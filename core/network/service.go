@@ -12,10 +12,8 @@ import (
 //
 //	host's report ──► Observe ──► VMStatus.replica ──► StateOf ──► the table of all hosts
 //
-// Package ipam gives a service its addresses, and package netplan chooses the replicas that get connections. A host
+// service_address.go gives a service its addresses, and package netplan chooses the replicas that get connections. A host
 // withdraws a replica before it stops the guest: see vmm/service.go.
-//
-// The package does no I/O.
 
 const (
 	down      = logv1.ReplicaState_REPLICA_STATE_DOWN

@@ -25,7 +25,7 @@ const (
 	directory featureKind = iota
 	link
 	zone
-	liveClass // from candidate.LiveClasses
+	liveClass // from LiveClasses
 	device    // by its kind or address
 	freeDevice
 

@@ -9,9 +9,6 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// This file answers questions about one record of the state: a VM, a node or a volume. No function
-// reads another record, and only ExpandVM changes its argument.
-
 // HasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
 func HasFinished(vm *logv1.VM) bool {
 	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
@@ -159,26 +156,7 @@ func UnionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
 	return slices.CompactFunc(all, func(a, b *logv1.HostPort) bool { return vmspec.PortNumber(a) == vmspec.PortNumber(b) })
 }
 
-// HypervisorFact returns a host's facts about a hypervisor, or nil.
-func HypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
-	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
-		if f.Hypervisor == kind {
-			return f
-		}
-	}
-	return nil
-}
-
 // IsVolumeMigrating reports whether a volume is being copied to another host.
 func IsVolumeMigrating(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
-}
-
-// Responds reports whether the leader has contact with a node, as a server and as a host. The node may be nil.
-func Responds(n *logv1.Node) bool {
-	if n == nil || n.Lost || n.Absence != nil {
-		return false
-	}
-	h := n.Host
-	return h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" || !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }

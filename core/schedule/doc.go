@@ -10,7 +10,7 @@
 //	(load, instances, id)
 //
 // This order spreads VMs over the emptiest hosts, and evenly over equal ones. The caller keeps its
-// hosts in this order (see [Host.Key]). Package hostindex does that, and leaves out most hosts
+// hosts in this order (see [Host.Key]). Package placement does that, and leaves out most hosts
 // that don't fit.
 //
 // Hypervisors and their capabilities are opaque numbers and bits here. The Need supplies their names

@@ -173,8 +173,8 @@ type Need struct {
 	// Replicas are the other VMs of its service. They rule out no host.
 	Replicas []Replica
 
-	// These fields cause no Obstacle. They only let package hostindex skip hosts that the caller would reject.
-	LiveClasses  []string // each is among the host's candidate.LiveClasses
+	// These fields cause no Obstacle. They only let package placement skip hosts that the caller would reject.
+	LiveClasses  []string // each is among the host's placement.LiveClasses
 	AvoidedZones []string
 }
 

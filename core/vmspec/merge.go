@@ -98,7 +98,7 @@ const (
 	maxAnnotation  = 4 << 10
 )
 
-// The annotations of all that a deploy creates. Only admins may set them: see package permit.
+// The annotations of all that a deploy creates. Only admins may set them: see package access.
 const (
 	// ProjectAnnotation has the name of the project.
 	ProjectAnnotation = "blixard/project"

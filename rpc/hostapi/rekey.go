@@ -23,7 +23,7 @@ import (
 const maxRetiredSecrets = 256
 
 // Replace gives the cluster the CA in ca and a new secret, and encrypts all records with that. With onlyExposed,
-// keys that no evicted server has had are kept. Package rekey describes the steps.
+// keys that no evicted server has had are kept. core/member/keys.go describes the steps.
 func (k *Keys) Replace(ctx context.Context, ca *logv1.Authority, onlyExposed bool) (*cluster.State, error) {
 	k.replacing.Lock()
 	defer k.replacing.Unlock()

@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/sim/world/lan"
 )
 
-// This file has the packets and the links of a simulated network. Package world schedules their
+// This file has the packets and the links of a simulated network. network.go schedules their
 // delivery.
 //
 // A message may be lost, delayed, duplicated or reordered, but is never changed or delivered to another

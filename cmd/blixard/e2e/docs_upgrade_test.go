@@ -18,7 +18,7 @@ const nextVersion = "next-level"
 
 // nextBuild returns a directory with the programs of this source, changed only to support the next level.
 var nextBuild = sync.OnceValue(func() string {
-	dir, source := filepath.Join(bin, "next"), orPanic(filepath.Abs("../../../core/record/policy.go"))
+	dir, source := filepath.Join(bin, "next"), orPanic(filepath.Abs("../../../core/record/settings.go"))
 	orPanic(0, os.Mkdir(dir, 0o755))
 	declare := func(level int) string { return fmt.Sprintf("\nconst Level = %d\n", level) }
 	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.Level))

@@ -1,4 +1,4 @@
-// Package lan simulates the floating addresses of machines in one subnet: package holder in each router, the
+// Package lan simulates the floating addresses of machines in one subnet: netplan.Holder in each router, the
 // lifetimes in each kernel, and the neighbour caches of clients. Probes and announcements arrive at once.
 package lan
 

@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// keeper carries out the decisions of package holder. The keeper has its own timer, so that a slow change of the
+// keeper carries out the decisions of netplan.Holder. The keeper has its own timer, so that a slow change of the
 // tables lets no address expire.
 type keeper struct {
 	ctx   context.Context

@@ -1,0 +1,22 @@
+package record
+
+import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+
+// HypervisorFact returns a host's facts about a hypervisor, or nil.
+func HypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
+	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
+		if f.Hypervisor == kind {
+			return f
+		}
+	}
+	return nil
+}
+
+// Responds reports whether the leader has contact with a node, as a server and as a host. The node may be nil.
+func Responds(n *logv1.Node) bool {
+	if n == nil || n.Lost || n.Absence != nil {
+		return false
+	}
+	h := n.Host
+	return h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" || !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+}

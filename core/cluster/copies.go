@@ -242,7 +242,7 @@ func (tx *tx) followCopies(old *logv1.VM) {
 	}
 	node := tx.Node(vm.Placement.GetNodeId())
 	if node == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
-		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.IsOnLeftHost.With())
+		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
 		tx.retryPending()
 	}
 	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore ||

@@ -76,7 +76,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
 		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !record.WaitsForHost(vm), mutant.On("FenceReleasesLong"):
-			vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
+			vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
 		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))

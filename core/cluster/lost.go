@@ -113,7 +113,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 			!(mutant.On("LostUnderLongLease") && n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED) {
 			continue
 		}
-		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
+		vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
 		why := text.GoneWithHost.With(n.Name)
 		if record.IsStandbyOn(vm, n.Id) {
 			tx.releaseStandby(copyVM(vm), n, why)

@@ -149,7 +149,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 		tx.addEvent("NodeMoved", "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
 		n.Address = ""
 	default:
-		tx.addEvent("NodeMoved", "", n.Name, text.At.With(n.Address))
+		tx.addEvent("NodeMoved", "", n.Name, text.NodeWithAddress.With(n.Address))
 	}
 	if tx.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
 		tx.resendAddress(n)

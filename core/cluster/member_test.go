@@ -85,7 +85,7 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 	s.wantNode("server", fields{"Id": FirstID, "Server": serverVoter, "Host": nil})
 	s.accept(edited(nodeOp("ant", true, true), fields{"Key": "key", "Level": Level + 4}))
 	s.wantNode("ant", fields{"Id": s.index, "ServerSince": s.index, "Server": serverJoining, "CreateTime": s.wallTime(), "Key": "key"})
-	s.wantEvents(event{"NodeAdded", "", "ant", text.At.With("ant:2")})
+	s.wantEvents(event{"NodeAdded", "", "ant", text.NodeWithAddress.With("ant:2")})
 	op := nodeOp("bee", true, false)
 	wantProto(t, s.ignore(nodeOp("Bee", true, true)).Error, vmspec.ValidateDNSLabel("Bee"))
 	s.refuse(nodeOp("bee", false, false), codeInvalid, text.NodeWithoutRole)
@@ -193,7 +193,7 @@ func TestNodeTakesAddressOfLostNode(t *testing.T) {
 	s.loseHost("ant")
 	s.ignore(edited(op, fields{"NodeId": 99}))
 	wantProto(t, s.apply(op).GetNode(), s.NodeAt("ant:1"))
-	s.wantEvents(event{"NodeMoved", "", "bee", text.At.With("ant:1")})
+	s.wantEvents(event{"NodeMoved", "", "bee", text.NodeWithAddress.With("ant:1")})
 }
 
 func TestHostWithOldCopyOfVolumeIsNotRemoved(t *testing.T) {

@@ -125,7 +125,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	case p == nil, !vm.Run, record.HasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
-		return text.IsLeavingHost.With(p.Node, record.WhyLeft(vm)), ""
+		return record.WhyLeaving(vm, p.Node), ""
 	case p.Held:
 		return text.IsHeldStopped.With(p.Node), text.RestoreNodeFirst.With(p.Node)
 	case s.Unsettled(vm):

@@ -839,7 +839,7 @@ func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
 			{fields{"Placement": nil}, text.HasNoHost.With(), text.SeeExplain.With("web")},
 			{fields{"Placement": nil, "Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
 			{fields{"Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
-			{fields{"Placement.Leaving": true}, text.IsLeavingHost.With("ant", text.WhichIsDrained.With()), ""},
+			{fields{"Placement.Leaving": true}, text.IsLeavingForDrain.With("ant"), ""},
 			{fields{"Placement.Held": true}, text.IsHeldStopped.With("ant"), text.RestoreNodeFirst.With("ant")},
 		}...)
 	}
@@ -943,7 +943,7 @@ func TestOfflineMoveEndsOnBestRemainingHost(t *testing.T) {
 			s.addVM("on-"+host, edited(forwardingSpec(8080), onlyOn(host)))
 		}
 		s.observe("web", asRemoved)
-		s.wantEvent("VMReleased", "web", "ant", text.HasLeft.With("ant", text.ToStartElsewhere.With()))
+		s.wantEvent("VMReleased", "web", "ant", text.HasLeftToMove.With("ant"))
 		s.wantVM("web", fields{"HostLoss": nil, "Migration": edited(m, fields{"State": done, "To": c.host, "Message": c.message, "EndTime": s.wallTime()})})
 	}
 }

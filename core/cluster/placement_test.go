@@ -134,14 +134,13 @@ func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 	s := newScene(t, "ant", "bee", "cat", "dog")
 	s.addVM("web", statelessSpec(fields{"MemoryMib": 9000}))
-	head := text.NoHostCanRun.With() + ": "
 	has := func(hosts string, mib int) string { return hosts + " " + text.HostMemoryOnly.With(mib, 9000, "") }
-	s.wantStatus("web", vmPending, NoHostCan, head+has(text.EachOfMore.With("ant", "bee", 2), 8192))
+	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRun.With(has(text.EachOfMore.With("ant", "bee", 2), 8192)))
 	s.changeFacts("ant", fields{"Capacity.MemoryMib": 100})
-	s.wantStatus("web", vmPending, NoHostCan, head+clauses(has("ant", 100), has(text.EachOf.With("bee, cat", "dog"), 8192)))
+	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRun.With(clauses(has("ant", 100), has(text.EachOf.With("bee, cat", "dog"), 8192))))
 	s.changeFacts("bee", fields{"Capacity.MemoryMib": 200})
 	s.changeFacts("cat", fields{"Capacity.MemoryMib": 300})
-	s.wantStatus("web", vmPending, NoHostCan, text.AndOthers.With(head+clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
+	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRunAbridged.With(clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
 	s.changeFacts("dog", nil)
 	s.wantVM("web", fields{"Revision": s.index - 1})
 	s.requestCordon("ant", true)
@@ -168,7 +167,7 @@ func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
 		s.addVM("web", spec)
 		s.wantReasons("web", 0)
 		s.addVM("db", spec)
-		s.wantStatus("db", vmPending, NoHostCan, text.NoHostCanRun.With()+": ant "+why)
+		s.wantStatus("db", vmPending, NoHostCan, text.NoHostCanRun.With("ant "+why))
 		s.accept(&logv1.DeleteVMOp{Name: "web"})
 		wantFields(t, s.addVM("late", spec), fields{"Status.Reason": "NoHostFits"})
 		s.observe("web", asRemoved)

@@ -80,7 +80,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		case vm.Deleting:
 			tx.releasePlacement(vm, n, text.HostDeletedIt.With())
 		case p.Leaving:
-			tx.releasePlacement(vm, n, text.HasLeft.With(n.Name, record.WhyLeft(vm)))
+			tx.releasePlacement(vm, n, record.WhyLeft(vm, n.Name))
 		}
 		return
 	}

@@ -74,7 +74,7 @@ func TestSurvivorRestoresClusterAsItself(t *testing.T) {
 		s := old.restored(fields{"Node.Name": name, "NodeId": old.id(name)})
 		s.wantNode(name, fields{"Id": old.id(name), "Server": serverJoining, "ServerSince": s.index})
 		s.wantNode("bee", fields{"Host.Unsearched": true})
-		s.wantEvent("NodeReadmitted", "", name, text.NodeReadmitted.With(7, text.At.With("heir:2")))
+		s.wantEvent("NodeReadmitted", "", name, text.NodeReadmitted.With(7, text.NodeWithAddress.With("heir:2")))
 	}
 }
 
@@ -94,7 +94,7 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	}
 	s.accept(op)
 	wantFields(t, s.accept(op).GetNode(), fields{"Address": "ant:2", "Server": serverJoining, "ServerSince": s.index - 1})
-	s.wantEvents(event{"NodeReadmitted", "", "ant", text.NodeReadmitted.With(7, text.At.With("ant:2"))})
+	s.wantEvents(event{"NodeReadmitted", "", "ant", text.NodeReadmitted.With(7, text.NodeWithAddress.With("ant:2"))})
 	op = edited(op, fields{"NodeId": s.id("bee"), "Node.Address": "bee:2"})
 	s.refuse(op, codePrecondition, text.RejoinAsHost, member.MaxServers)
 	wantFields(t, s.accept(edited(op, fields{"Node.Server": false})).GetNode(), fields{"Server": nil})

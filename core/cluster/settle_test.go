@@ -11,7 +11,7 @@ import (
 func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	old := webScene(t, statelessSpec())
 	s := old.restored()
-	until := text.OrAfterConfirmOff.With(text.OldVMsStartLater.With())
+	until := text.OldVMsAwaitLease.With("")
 	held := text.HeldUntilSettled.With(until)
 	s.wantSummary("web", text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index), text.But.With(held))
 	wantEqual(t, s.MayNotBoot(s.NodeByName("ant"), "boot-ant", nil), held)
@@ -32,7 +32,7 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s.ignore(edited(op, fields{"Term": 8}))
 	s.ignore(edited(op, fields{"WaitedNs": op.WaitedNs - 1, "Accounted": true}))
 	wantEqual(t, s.Meta().SettlesAbout, s.wall+1)
-	wantEqual(t, record.DescribeSettling(s.Meta()), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(record.DescribeTime(s.wallTime()))))
+	wantEqual(t, record.DescribeSettling(s.Meta()), text.OldVMsAwaitLease.With(", "+text.AboutTime.With(record.DescribeTime(s.wallTime()))))
 	s.wantVM("web", fields{"Revision": revision})
 	s.apply(op)
 	s.wantEvent("ClusterSettled", "", "", text.ClusterSettled.With(7))
@@ -57,7 +57,7 @@ func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
 	s.wantEvents(event{"HostOff", "", "bee", text.HostOff.With()}, confirmed)
 	s.accept(op)
 	s.wantEvents(confirmed)
-	wantEqual(t, record.DescribeSettling(s.Meta()), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
+	wantEqual(t, record.DescribeSettling(s.Meta()), text.OldVMsAwaitReports.With(""))
 
 	on := s.fork()
 	on.fence("bee", epochFenced)

@@ -218,7 +218,7 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	s.observe("web", fields{"Phase": vmDeleting, "NeverRun": true})
 	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
 	s.observe("web", asRemoved)
-	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeft.With("ant", text.WhereItDidNotStart.With())}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
+	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
 	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee")})
 	placed, before := text.PlacedMostFree.With("bee", s.index), text.DidNotStartBefore.With("ant", why)
 

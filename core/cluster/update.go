@@ -67,16 +67,13 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 // checkUnchanged returns a refusal if the VM no longer has the uid or spec generation that the
 // client read. Zero values are not checked.
 func checkUnchanged(vm *logv1.VM, uid string, generation uint32) *logv1.Response {
-	why := ""
 	switch {
 	case uid != "" && uid != vm.Uid:
-		why = text.WasRecreated.With()
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRecreated, vm.Name)
 	case generation != 0 && generation != vm.SpecGeneration:
-		why = text.HasOtherGeneration.With(vm.SpecGeneration, generation)
-	default:
-		return nil
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMSpecChanged, vm.Name, vm.SpecGeneration, generation)
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMChanged, vm.Name, why)
+	return nil
 }
 
 func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {

@@ -316,8 +316,8 @@ func TestUpdateRefusals(t *testing.T) {
 	renew := s.Settings().RenewMs
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 3*renew - 1}}, codeInvalid, text.LeaseTooShort, 3*renew-1, renew, 3*renew)
 	s.accept(updateCmd("web", imageSpec(defaultInterface())))
-	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Uid: "3-4"}, codePrecondition, text.VMChanged, "web", text.WasRecreated.With())
-	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMChanged, "web", text.HasOtherGeneration.With(2, 5))
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Uid: "3-4"}, codePrecondition, text.VMRecreated, "web")
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMSpecChanged, "web", 2, 5)
 	s.refuse(rollbackCmd("web", 5), codeNotFound, text.GenerationNotFound, "web", 5)
 
 	s.reportRunning("web")

@@ -232,14 +232,14 @@ func (s *State) vmsStartingFrom(uid string) (list []*logv1.VM) {
 // cancelRestore returns a copy of vm without its pending restore, and true. A VM whose snapshot is
 // lost then starts from its own disks. A clone has no such disks, and is returned unchanged like a
 // VM without a restore.
-func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why string) (*logv1.VM, bool) {
+func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) (*logv1.VM, bool) {
 	r := vm.Restore
 	if r == nil || r.Clone {
 		return vm, false
 	}
 	vm = copyVM(vm)
 	vm.Restore = nil
-	tx.addEvent("RestoreLost", vm.Name, node.Name, text.RestoreLost.With(r.Name, why))
+	tx.addEvent("RestoreLost", vm.Name, node.Name, why.With(r.Name))
 	return vm, true
 }
 
@@ -294,7 +294,7 @@ func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 func (tx *tx) loseSnapshots(node *logv1.Node) {
 	for _, p := range tx.snapshotsAt(node.Id) {
 		for _, vm := range tx.vmsStartingFrom(p.Uid) {
-			if vm, ok := tx.cancelRestore(vm, node, text.LostWithHost.With()); ok {
+			if vm, ok := tx.cancelRestore(vm, node, text.RestoreHostLost); ok {
 				tx.putRecord(vmKey(vm.Name), vm)
 			}
 		}
@@ -311,7 +311,7 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 		case !keepListCovers(p, node, revision):
 		case hasLostFiles(p, missing):
 			for _, vm := range tx.vmsStartingFrom(p.Uid) {
-				if vm, ok := tx.cancelRestore(vm, node, text.HasLostFiles.With()); ok {
+				if vm, ok := tx.cancelRestore(vm, node, text.RestoreFilesLost); ok {
 					node.Host.Revision = tx.index
 					tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
 				}
@@ -419,15 +419,14 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	case vm == nil || vm.Deleting:
 		return refuse(no, text.SnapshotOfDeletedVM, p.Vm, p.Name)
 	case vm.Placement.GetNodeId() != p.NodeId:
-		where := text.HasNoHostNow.With()
 		if n := tx.Node(vm.Placement.GetNodeId()); n != nil {
-			where = text.IsOn.With(n.Name)
+			return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, n.Name)
 		}
-		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
+		return refuse(no, text.SnapshotOfUnplacedVM, p.Name, p.Node, vm.Name)
 	case record.HasOpenMigration(vm):
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.Placement.Leaving:
-		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, text.IsLeavingIt.With())
+		return refuse(no, text.SnapshotOfLeavingVM, p.Name, p.Node, vm.Name)
 	case vm.SpecGeneration != p.SpecGeneration:
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}

@@ -561,7 +561,7 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 		"Run": true, "Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "RestoreAsked", "Status.Message": text.RestoreRequested.With("snap"),
 	})
 	s.reportFrom(s.ant, &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: []string{p.Uid}})
-	s.wantEvent("RestoreLost", "web", "ant", text.RestoreLost.With("snap", text.HasLostFiles.With()))
+	s.wantEvent("RestoreLost", "web", "ant", text.RestoreFilesLost.With("snap"))
 	wantEqual(t, s.wantAssigned("web").Restore, nil)
 }
 
@@ -582,9 +582,9 @@ func TestRestoreNeedsTheSameVMOnTheSameHost(t *testing.T) {
 	}{
 		{func(s site) { s.accept(&logv1.DeleteVMOp{Name: "web"}) }, text.SnapshotOfDeletedVM, []any{"web", "snap"}},
 		{func(s site) { s.deleteAndAck("web"); s.runVM("web", imageSpec()) }, text.SnapshotOfDeletedVM, []any{"web", "snap"}},
-		{func(s site) { s.fenceBoth(s.ant) }, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.IsOn.With("bee")}},
-		{func(s site) { s.fenceBoth(s.bee); s.fenceBoth(s.ant) }, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.HasNoHostNow.With()}},
-		{site.drainOffline, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.IsLeavingIt.With()}},
+		{func(s site) { s.fenceBoth(s.ant) }, text.SnapshotElsewhere, []any{"snap", "ant", "web", "bee"}},
+		{func(s site) { s.fenceBoth(s.bee); s.fenceBoth(s.ant) }, text.SnapshotOfUnplacedVM, []any{"snap", "ant", "web"}},
+		{site.drainOffline, text.SnapshotOfLeavingVM, []any{"snap", "ant", "web"}},
 		{func(s site) { s.accept(&logv1.MigrateVMOp{Name: "web"}) }, text.VMMoving, []any{"web"}},
 		{func(s site) { s.accept(updateCmd("web", snapshotSpec())) }, text.SnapshotOfOtherSpec, []any{"web", 2, "snap", 1}},
 	} {

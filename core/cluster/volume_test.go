@@ -615,16 +615,16 @@ func TestMountRefusalNamesTheVolumeAndItsUser(t *testing.T) {
 	refuseMount("lost", text.VolumeLost, "lost", text.HostLacksIt.With("bee"))
 	refuseMount("there", text.VolumesApart, "here", "ant", "there", "bee")
 	for _, step := range []struct {
-		op     proto.Message
-		clause string
+		op   proto.Message
+		user *text.Template
 	}{
-		{createCmd("web", specWithVolumes("kept", "used:ro")), ""},
-		{createCmd("second", specWithVolumes("used:ro")), ""},
-		{updateCmd("web", specWithVolumes("kept")), ", " + text.EarlierSpecClause.With()},
-		{&logv1.DeleteVMOp{Name: "web"}, ", " + text.StillDeletingClause.With()},
+		{createCmd("web", specWithVolumes("kept", "used:ro")), text.TheVM},
+		{createCmd("second", specWithVolumes("used:ro")), text.TheVM},
+		{updateCmd("web", specWithVolumes("kept")), text.TheVMWithEarlierSpec},
+		{&logv1.DeleteVMOp{Name: "web"}, text.TheVMBeingDeleted},
 	} {
 		s.accept(step.op)
-		user := text.TheVM.With("web") + step.clause
+		user := step.user.With("web")
 		refuseMount("used", text.VolumeWritten, user, "used")
 		s.refuse(&logv1.DeleteVolumeOp{Name: "used"}, codePrecondition, text.VolumeInUse, user, "used")
 	}

@@ -36,11 +36,11 @@ func (x *Index) WhyNoHostCan(n *schedule.Need, inspect Inspect) string {
 	for _, reason := range reasons[:min(len(reasons), maxReasons)] {
 		clauses = append(clauses, record.DescribeHosts(names[reason])+" "+reason)
 	}
-	why := text.NoHostCanRun.With() + ": " + strings.Join(clauses, "; ")
+	why := strings.Join(clauses, "; ")
 	if len(reasons) > maxReasons || len(hosts) > maxDescribedHosts {
-		return text.AndOthers.With(why)
+		return text.NoHostCanRunAbridged.With(why)
 	}
-	return why
+	return text.NoHostCanRun.With(why)
 }
 
 // oldestHosts returns the first hosts that n does not exclude, by ascending id.

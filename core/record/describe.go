@@ -96,7 +96,7 @@ func DescribeHostLoss(vm *logv1.VM) string {
 	}
 	when := ""
 	if l.Time != nil {
-		when = " " + text.At.With(l.Time.AsTime().Format("2006-01-02 15:04:05 UTC"))
+		when = " at " + l.Time.AsTime().Format("2006-01-02 15:04:05 UTC")
 	}
 	if l.Node == vm.GetPlacement().GetNode() {
 		return text.HostReturnedRestarted.With(when)
@@ -131,15 +131,31 @@ func DescribeMigration(vm *logv1.VM) string {
 	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
 }
 
-// WhyLeft returns the reason for which a VM leaves its host.
-func WhyLeft(vm *logv1.VM) string {
+// WhyLeaving returns the reason for which a VM is leaving a host.
+func WhyLeaving(vm *logv1.VM, host string) string {
 	switch {
-	case vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING, vm.Placement.GetEvacuated():
-		return text.ToStartElsewhere.With()
+	case leavesToMove(vm):
+		return text.IsLeavingToMove.With(host)
 	case vm.Placement.GetUnlessRun():
-		return text.WhereItDidNotStart.With()
+		return text.IsLeavingAfterFailure.With(host)
 	}
-	return text.WhichIsDrained.With()
+	return text.IsLeavingForDrain.With(host)
+}
+
+// WhyLeft returns the reason for which a VM has left a host.
+func WhyLeft(vm *logv1.VM, host string) string {
+	switch {
+	case leavesToMove(vm):
+		return text.HasLeftToMove.With(host)
+	case vm.Placement.GetUnlessRun():
+		return text.HasLeftAfterFailure.With(host)
+	}
+	return text.HasLeftForDrain.With(host)
+}
+
+// leavesToMove reports whether an offline move or a shutdown takes a VM from its host.
+func leavesToMove(vm *logv1.VM) bool {
+	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING || vm.Placement.GetEvacuated()
 }
 
 // DescribeSilence returns since when a host does not respond, with a leading space, or "".
@@ -192,17 +208,22 @@ func DescribeSettling(m *logv1.Meta) string {
 	if !m.GetUnsettled() {
 		return ""
 	}
-	why := text.OldVMsStartLater.With()
+
+	estimate := ""
 	if m.SettlesAbout != 0 {
-		why += ", " + text.AboutTime.With(DescribeTime(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
+		estimate = ", " + text.AboutTime.With(DescribeTime(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
 	}
-	if len(m.UncontainedHosts) > 0 {
-		why = text.AndUncontainedReport.With(why)
+
+	needsRejoin := len(m.UncontainedHosts) > 0
+	switch {
+	case needsRejoin && m.OldOff:
+		return text.OldVMsAwaitRejoinOrReports.With(estimate)
+	case needsRejoin:
+		return text.OldVMsAwaitRejoin.With(estimate)
+	case m.OldOff:
+		return text.OldVMsAwaitReports.With(estimate)
 	}
-	if m.OldOff {
-		return text.OrWhenHostsReport.With(why)
-	}
-	return text.OrAfterConfirmOff.With(why)
+	return text.OldVMsAwaitLease.With(estimate)
 }
 
 // DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
@@ -232,9 +253,9 @@ func DescribeMemory(vm *logv1.VM) string {
 func DescribeVolumeUser(vm *logv1.VM, volumeUID string) string {
 	switch i := slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == volumeUID }); {
 	case vm.Deleting:
-		return text.TheVM.With(vm.Name) + ", " + text.StillDeletingClause.With()
+		return text.TheVMBeingDeleted.With(vm.Name)
 	case vm.Volumes[i].Leaving:
-		return text.TheVM.With(vm.Name) + ", " + text.EarlierSpecClause.With()
+		return text.TheVMWithEarlierSpec.With(vm.Name)
 	}
 	return text.TheVM.With(vm.Name)
 }

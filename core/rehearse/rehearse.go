@@ -66,7 +66,7 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 	case len(hosts) == 0:
 		return explanation.Summary
 	case len(hosts) > maxHosts:
-		return text.Sentence(text.AndOthers.With(strings.Join(hosts[:maxHosts], "; ")))
+		return strings.Join(hosts[:maxHosts], "; ") + "; and others"
 	}
 	return strings.Join(hosts, "; ")
 }

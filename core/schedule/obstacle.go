@@ -120,11 +120,10 @@ func (o Obstacle) Text() string {
 		}
 		return text.HostHasNoSharesWhy.With(o.Have)
 	case Folder:
-		have := "none"
-		if o.Have != "" {
-			have = text.OnlyThese.With(o.Have)
+		if o.Have == "" {
+			return text.HostSharesNone.With(o.Want)
 		}
-		return text.HostSharesOther.With(have, o.Want)
+		return text.HostSharesOther.With(o.Have, o.Want)
 	case Elsewhere:
 		if o.Have == "" {
 			return text.NoInSyncCopy.With(o.Want)

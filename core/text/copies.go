@@ -63,9 +63,8 @@ var (
 	CopyBackLacksSpace = define("CopyBackLacksSpace",
 		"the VM stays on %[2]s, and %[1]s is copied back there when you have freed %[3]s MiB of disk", "")
 	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
-	IsOnLeftHost     = define("IsOnLeftHost", "is on the host that the VM has left", "")
 	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with an in-sync copy of its disks", "")
-	NoInSyncCopy     = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
+	NoInSyncCopy = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
 	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
 	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 

@@ -3,7 +3,6 @@ package text
 // The messages of events. The event has the VM and the node, so most messages don't repeat them.
 var (
 	ArtifactUnused  = define("ArtifactUnused", "nothing has used sha256:%[1]s for an hour", "")
-	At              = define("At", "at %[1]s", "")
 	ClusterRestored = define("ClusterRestored", "generation %[1]s, from a backup at revision %[2]s", "")
 	ClusterSettled  = define("ClusterSettled", "all leases of generation %[1]s have certainly expired: its VMs can start", "")
 	DiskFound       = define("DiskFound", "the disk %[1]s was found again", "")
@@ -38,6 +37,7 @@ var (
 	NodeLost           = define("NodeLost", "removed as lost: the node has no vote any more, and can return only as a new node", "")
 	AddressOfOtherNode = define("AddressOfOtherNode", "has no address, because %[1]s is recorded for the node %[2]s; start or remove that node", "")
 	NodeReadmitted     = define("NodeReadmitted", "from generation %[1]s, %[2]s", "")
+	NodeWithAddress    = define("NodeWithAddress", "at %[1]s", "")
 	NodeWithoutAddress = define("NodeWithoutAddress", "without a network address", "")
 	NodeRemoved        = define("NodeRemoved", "removed from the cluster", "")
 	NodeRestored       = define("NodeRestored", "the drain has ended; new VMs are placed here again; moved VMs stay where they are", "")
@@ -46,7 +46,9 @@ var (
 	NodeUncordoned        = define("NodeUncordoned", "new VMs are placed here again", "")
 	OldMachinesOff        = define("OldMachinesOff", "an operator has confirmed that the machines of generation %[1]s are off, except those that respond", "")
 	PinsSet               = define("PinsSet", "NixOS VMs that are created or updated from now on use the new inputs", "")
-	RestoreLost           = define("RestoreLost", "the VM starts without the snapshot %[1]s, which %[2]s", "")
+	RestoreFilesLost      = define("RestoreFilesLost", "the VM starts without the snapshot %[1]s, which has lost its files", "")
+	RestoreHostLeft       = define("RestoreHostLeft", "the VM starts without the snapshot %[1]s, which is on the host that the VM has left", "")
+	RestoreHostLost       = define("RestoreHostLost", "the VM starts without the snapshot %[1]s, which was lost with its host", "")
 	SnapshotNote          = define("SnapshotNote", "snapshot %[1]s: %[2]s", "")
 	SnapshotOrdered       = define("SnapshotOrdered", "snapshot %[1]s", "")
 	SnapshotTaken         = define("SnapshotTaken", "snapshot %[1]s, %[2]s MiB", "")
@@ -85,5 +87,5 @@ func NodeAddress(address string) string {
 	if address == "" {
 		return NodeWithoutAddress.With()
 	}
-	return At.With(address)
+	return NodeWithAddress.With(address)
 }

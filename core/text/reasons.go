@@ -6,8 +6,6 @@ var (
 	AndMayRunThere        = define("AndMayRunThere", "%[1]s, and may still run there", "")
 	AndMore               = define("AndMore", "%[1]s and %[2]s more", "")
 	AndMoreHosts          = define("AndMoreHosts", "and %[1]s more hosts", "")
-	AndOthers             = define("AndOthers", "%[1]s; and others", "")
-	AndUncontainedReport  = define("AndUncontainedReport", "%[1]s, if each host that can't end a VM's child processes has rejoined", "")
 	AndRemovedAsLost      = define("AndRemovedAsLost", "and was removed as lost", "")
 	BeingMigrated         = define("BeingMigrated", "the VM is being moved %[1]s: %[2]s", "")
 	But                   = define("But", "but %[1]s", "")
@@ -48,23 +46,21 @@ var (
 	DisksOnHost      = define("DisksOnHost", "the disks are on %[1]s, and the VM stays with them (on_host_loss: wait)", "")
 	DisksSearched    = define("DisksSearched",
 		"the cluster was restored from a backup and is searching for the VM's disks: %[1]s has not reported yet which VMs it has", "")
-	DoesNotRun        = define("DoesNotRun", "the VM is not running", "")
-	EachOf            = define("EachOf", "each of %[1]s and %[2]s", "")
-	EachOfMore        = define("EachOfMore", "each of %[1]s, %[2]s and %[3]s more", "")
-	EarlierHostLost   = define("EarlierHostLost", "the earlier host %[1]s was lost%[2]s", "")
-	EarlierSpecClause = define("EarlierSpecClause", "which may still run with an earlier spec,", "")
-	FilesMissing      = define("FilesMissing", "%[1]s does not have its files any more", "")
-	FreeResources     = define("FreeResources",
+	DoesNotRun      = define("DoesNotRun", "the VM is not running", "")
+	EachOf          = define("EachOf", "each of %[1]s and %[2]s", "")
+	EachOfMore      = define("EachOfMore", "each of %[1]s, %[2]s and %[3]s more", "")
+	EarlierHostLost = define("EarlierHostLost", "the earlier host %[1]s was lost%[2]s", "")
+	FilesMissing    = define("FilesMissing", "%[1]s does not have its files any more", "")
+	FreeResources   = define("FreeResources",
 		"free resources there, or choose another host; 'blixard vm explain %[1]s' shows what each host lacks", "")
 	GoneInAMoment       = define("GoneInAMoment", "the VM ends in a moment", "")
 	GoneWithHost        = define("GoneWithHost", "the VM was lost with its host %[1]s", "")
 	GuestGoneFromTarget = define("GuestGoneFromTarget", "the guest had arrived on %[1]s, but is not there any more", "")
-	HasLeft             = define("HasLeft", "the VM has left %[1]s, %[2]s", "")
-	HasLostFiles        = define("HasLostFiles", "has lost its files", "")
+	HasLeftToMove       = define("HasLeftToMove", "the VM has left %[1]s, to start on another host", "")
+	HasLeftAfterFailure = define("HasLeftAfterFailure", "the VM has left %[1]s, where it did not start", "")
+	HasLeftForDrain     = define("HasLeftForDrain", "the VM has left %[1]s, which is being drained", "")
 	HasNoHost           = define("HasNoHost", "the VM has no host yet", "")
-	HasNoHostNow        = define("HasNoHostNow", "has no host", "")
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
-	HasOtherGeneration  = define("HasOtherGeneration", "has spec generation %[1]s now, and the change refers to %[2]s", "")
 	HasOrphanedVolume   = define("HasOrphanedVolume", "has the orphaned disk %[2]s of %[1]s, which must be attached or deleted first", "")
 	HeldByDrain         = define("HeldByDrain",
 		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node restore %[1]s' starts it again", "")
@@ -110,8 +106,10 @@ var (
 	HostPortTaken         = define("HostPortTaken", "already forwards its port %[1]s to the VM %[2]s", "")
 	HostRemoved           = define("HostRemoved", "the host was removed from the cluster", "")
 	HostReturnedRestarted = define("HostReturnedRestarted", "the host was lost%[1]s, and has restarted the VM after its return", "")
-	HostSharesOther       = define("HostSharesOther",
-		"shares %[1]s of its directories with VMs, not %[2]s ('blixard serve --allow-path %[2]s' allows it)", "")
+	HostSharesNone        = define("HostSharesNone",
+		"shares none of its directories with VMs, not %[1]s ('blixard serve --allow-path %[1]s' allows it)", "")
+	HostSharesOther = define("HostSharesOther",
+		"shares only %[1]s of its directories with VMs, not %[2]s ('blixard serve --allow-path %[2]s' allows it)", "")
 	HostSharesPort    = define("HostSharesPort", "has the same address as %[1]s, which forwards port %[2]s to the VM %[3]s", "")
 	HostSilent        = define("HostSilent", "the host %[1]s has not responded%[2]s", "")
 	HostSilentBefore  = define("HostSilentBefore", "the host %[1]s has not responded%[2]s; the last known state was %[3]s", "")
@@ -128,11 +126,11 @@ var (
 	IsDrained              = define("IsDrained", "%[1]s is being drained", "")
 	IsHeldStopped          = define("IsHeldStopped", "the host %[1]s is drained, and the VM stays stopped there", "")
 	IsLeaving              = define("IsLeaving", "the VM is leaving its host", "")
-	IsLeavingHost          = define("IsLeavingHost", "the VM is already leaving %[1]s, %[2]s", "")
+	IsLeavingToMove        = define("IsLeavingToMove", "the VM is already leaving %[1]s, to start on another host", "")
+	IsLeavingAfterFailure  = define("IsLeavingAfterFailure", "the VM is already leaving %[1]s, where it did not start", "")
+	IsLeavingForDrain      = define("IsLeavingForDrain", "the VM is already leaving %[1]s, which is being drained", "")
 	IsMoving               = define("IsMoving", "the VM is moving to another host", "")
 	IsNotRunning           = define("IsNotRunning", "the VM is not running, but %[1]s", "")
-	IsLeavingIt            = define("IsLeavingIt", "is leaving that host", "")
-	IsOn                   = define("IsOn", "is on %[1]s", "")
 	IsPaused               = define("IsPaused", "the VM is paused", "")
 	IsStartingFromSnapshot = define("IsStartingFromSnapshot", "the VM is starting from the snapshot %[1]s", "")
 	IsStopped              = define("IsStopped", "the VM is stopped", "")
@@ -160,7 +158,6 @@ var (
 		"the disk got copies after the backup; 'blixard disk list --orphaned' shows them, and 'blixard disk attach' makes one a volume", "")
 	LostAfterRestore = define("LostAfterRestore",
 		"the disk may have moved after the backup to a host that is not a member; 'blixard disk list --orphaned' shows the remaining copy, which may be older", "")
-	LostWithHost       = define("LostWithHost", "was lost with its host", "")
 	MayRunLongLease    = define("MayRunLongLease", "%[1]s; the VM may still run there until the long lease has expired%[2]s", "")
 	MayRunSinceRestore = define("MayRunSinceRestore",
 		"the cluster was restored from a backup, and this VM or one with its address may still run on another machine", "")
@@ -174,22 +171,23 @@ var (
 	MemoryIs        = define("MemoryIs", "memory: %[1]s", "")
 	MemoryNoBalloon = define("MemoryNoBalloon",
 		"the VM runs with %[1]s MiB of memory and without a balloon, so the new size of %[2]s MiB takes effect at the next start", "")
-	MemoryTargetBut     = define("MemoryTargetBut", "the target is %[1]s MiB, but %[2]s", "")
+	MemoryTargetBut = define("MemoryTargetBut", "the target is %[1]s MiB, but %[2]s", "")
 	MemoryTargetPending = define("MemoryTargetPending", "the target is %[1]s MiB, and the guest has been asked", "")
-	MoveLiveWithDisks   = define("MoveLiveWithDisks", "'blixard vm migrate %[1]s' moves it while it runs, with its disks", "")
-	MoveOffline         = define("MoveOffline", "'blixard vm migrate --offline %[1]s' stops it, and starts it on the other host", "")
-	MoveTimedOut        = define("MoveTimedOut", "the move took longer than allowed", "")
-	MovedBeforeRestore  = define("MovedBeforeRestore", "the VM had moved to %[1]s before the cluster was restored", "")
-	NewEpochUnreported  = define("NewEpochUnreported", "the host has restarted and has not reported yet", "")
-	NewestDisksOn       = define("NewestDisksOn", "the newest disks are on %[1]s", "")
-	NotAnImageVM        = define("NotAnImageVM", "the VM does not boot from an image", "")
-	NixSnapshots        = define("NixSnapshots", "Blixard does not support snapshots of VMs that Nix builds yet", "")
-	NoHostCanRun        = define("NoHostCanRun", "no host can run it", "")
-	NoOtherHost         = define("NoOtherHost", "there is no other host", "")
-	NoSuitableHost      = define("NoSuitableHost", "no host can run it now; 'blixard vm explain %[1]s' shows the reasons", "")
-	NodeCordonedUntil   = define("NodeCordonedUntil", "the node is cordoned until 'blixard node uncordon %[1]s'", "")
-	NodeShutDown        = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard shutdown --cancel' on its machine", "")
-	NodeDiskNearlyFull  = define("NodeDiskNearlyFull",
+	MoveLiveWithDisks = define("MoveLiveWithDisks", "'blixard vm migrate %[1]s' moves it while it runs, with its disks", "")
+	MoveOffline = define("MoveOffline", "'blixard vm migrate --offline %[1]s' stops it, and starts it on the other host", "")
+	MoveTimedOut = define("MoveTimedOut", "the move took longer than allowed", "")
+	MovedBeforeRestore = define("MovedBeforeRestore", "the VM had moved to %[1]s before the cluster was restored", "")
+	NewEpochUnreported = define("NewEpochUnreported", "the host has restarted and has not reported yet", "")
+	NewestDisksOn = define("NewestDisksOn", "the newest disks are on %[1]s", "")
+	NotAnImageVM = define("NotAnImageVM", "the VM does not boot from an image", "")
+	NixSnapshots = define("NixSnapshots", "Blixard does not support snapshots of VMs that Nix builds yet", "")
+	NoHostCanRun = define("NoHostCanRun", "no host can run it: %[1]s", "")
+	NoHostCanRunAbridged = define("NoHostCanRunAbridged", "no host can run it: %[1]s; and others", "")
+	NoOtherHost = define("NoOtherHost", "there is no other host", "")
+	NoSuitableHost = define("NoSuitableHost", "no host can run it now; 'blixard vm explain %[1]s' shows the reasons", "")
+	NodeCordonedUntil = define("NodeCordonedUntil", "the node is cordoned until 'blixard node uncordon %[1]s'", "")
+	NodeShutDown = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard shutdown --cancel' on its machine", "")
+	NodeDiskNearlyFull = define("NodeDiskNearlyFull",
 		"the disk of the node is nearly full; new VMs are placed here when %[1]s MiB are free; 'blixard disk list --orphaned' shows what can be deleted", "")
 	NodeDrainedUntil = define("NodeDrainedUntil", "the node is drained until 'blixard node restore %[1]s'", "")
 	NodeLostMayRun   = define("NodeLostMayRun",
@@ -206,12 +204,21 @@ var (
 	OldMachineNoLease    = define("OldMachineNoLease", "%[1]s, so VMs such as %[2]s may still run on the earlier machine, and no lease ends them%[3]s", "")
 	OldMachineUntilLease = define("OldMachineUntilLease",
 		"%[1]s, so VMs such as %[2]s may still run on the earlier machine until their lease has certainly expired%[3]s%[4]s", "")
-	OldVMsStartLater       = define("OldVMsStartLater", "VMs of the old cluster start when the longest lease has certainly expired", "")
+	OldVMsAwaitLease = define("OldVMsAwaitLease",
+		"VMs of the old cluster start when the longest lease has certainly expired%[1]s, "+
+			"or at once after 'blixard cluster confirm-off'", "")
+	OldVMsAwaitReports = define("OldVMsAwaitReports",
+		"VMs of the old cluster start when the longest lease has certainly expired%[1]s, "+
+			"or when each responding host has stopped the VMs that are not placed on it", "")
+	OldVMsAwaitRejoin = define("OldVMsAwaitRejoin",
+		"VMs of the old cluster start when the longest lease has certainly expired%[1]s, "+
+			"if each host that can't end a VM's child processes has rejoined, or at once after 'blixard cluster confirm-off'", "")
+	OldVMsAwaitRejoinOrReports = define("OldVMsAwaitRejoinOrReports",
+		"VMs of the old cluster start when the longest lease has certainly expired%[1]s, "+
+			"if each host that can't end a VM's child processes has rejoined, "+
+			"or when each responding host has stopped the VMs that are not placed on it", "")
 	OnlyOwnVolumesMove     = define("OnlyOwnVolumesMove", "only a volume that no other VM uses can move with it", "")
-	OnlyThese              = define("OnlyThese", "only %[1]s", "")
 	OnlyWrittenVolumesMove = define("OnlyWrittenVolumesMove", "only a volume that it writes, and that no other VM uses, can move with it", "")
-	OrAfterConfirmOff      = define("OrAfterConfirmOff", "%[1]s, or at once after 'blixard cluster confirm-off'", "")
-	OrWhenHostsReport      = define("OrWhenHostsReport", "%[1]s, or when each responding host has stopped the VMs that are not placed on it", "")
 	OtherMachine           = define("OtherMachine", "the host runs on another machine than before", "")
 	OwnInterface           = define("OwnInterface", "another current or earlier interface of this VM", "")
 	PausedBecause          = define("PausedBecause", "the VM is paused: %[1]s", "")
@@ -265,7 +272,6 @@ var (
 	StartOrdered          = define("StartOrdered", "a user has started the VM", "")
 	StartRequested        = define("StartRequested", "a user has started it", "")
 	StartedAfterDrain     = define("StartedAfterDrain", "the drain of its host has ended, so the VM starts again", "")
-	StillDeletingClause   = define("StillDeletingClause", "which is still being deleted,", "")
 	StopOrdered           = define("StopOrdered", "a user has stopped the VM", "")
 	NotStartedYet         = define("NotStartedYet", "the VM was created, and has not been started", "")
 	StoppedBeforePlaced   = define("StoppedBeforePlaced", "stopped by a user before it had a host", "")
@@ -280,9 +286,10 @@ var (
 	TargetPrepares        = define("TargetPrepares", "%[1]s is preparing for the VM", "")
 	TargetWaits           = define("TargetWaits", "%[1]s is ready for the VM", "")
 	TheVM                 = define("TheVM", "the VM %[1]s", "")
+	TheVMBeingDeleted     = define("TheVMBeingDeleted", "the VM %[1]s, which is still being deleted,", "")
+	TheVMWithEarlierSpec  = define("TheVMWithEarlierSpec", "the VM %[1]s, which may still run with an earlier spec,", "")
 	ThenElsewhere         = define("ThenElsewhere", "%[1]s, and starts on another host then%[2]s", "")
 	ThenStopped           = define("ThenStopped", "%[1]s, and stays stopped then%[2]s", "")
-	ToStartElsewhere      = define("ToStartElsewhere", "to start on another host", "")
 	TriedElsewhere        = define("TriedElsewhere", "the VM did not start there, and another host tries", "")
 	TwoMachines           = define("TwoMachines",
 		"boot %[1]s has the leases and still responds, so two machines use the identity of this host; "+
@@ -317,14 +324,11 @@ var (
 	WaitsForHostWith       = define("WaitsForHostWith", "the VM waits for %[1]s, which has its %[2]s; %[3]s of %[4]s hosts are suitable now", "")
 	WasDeleted             = define("WasDeleted", "the VM was deleted", "")
 	WasLost                = define("WasLost", "%[1]s was lost", "")
-	WasRecreated           = define("WasRecreated", "was deleted and created again in the meantime", "")
 	WasRestarted           = define("WasRestarted", "the VM was restarted", "")
 	WasStopped             = define("WasStopped", "the VM was stopped", "")
 	WatchOrCancelMove      = define("WatchOrCancelMove",
 		"'blixard vm get %[1]s' shows the progress, and 'blixard vm migrate --cancel %[1]s' cancels the move", "")
-	WhereItDidNotStart = define("WhereItDidNotStart", "where it did not start", "")
-	WhichIsDrained     = define("WhichIsDrained", "which is being drained", "")
-	WithExitCode       = define("WithExitCode", "with exit code %[1]s", "")
-	WouldMove          = define("WouldMove", "the VM would be stopped, and started on %[1]s%[2]s", "")
-	WouldMoveLive      = define("WouldMoveLive", "the VM would move to %[1]s while running%[2]s", "")
+	WithExitCode  = define("WithExitCode", "with exit code %[1]s", "")
+	WouldMove     = define("WouldMove", "the VM would be stopped, and started on %[1]s%[2]s", "")
+	WouldMoveLive = define("WouldMoveLive", "the VM would move to %[1]s while running%[2]s", "")
 )

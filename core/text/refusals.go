@@ -206,7 +206,13 @@ var (
 		"run the command again")
 	SettingsInvalid   = define("SettingsInvalid", "%[1]s", "")
 	SnapshotElsewhere = define("SnapshotElsewhere",
-		"the snapshot %[1]s is on %[2]s, and the VM %[3]s %[4]s",
+		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is on %[4]s",
+		"'blixard vm clone %[1]s NAME' creates another VM from it")
+	SnapshotOfLeavingVM = define("SnapshotOfLeavingVM",
+		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is leaving that host",
+		"'blixard vm clone %[1]s NAME' creates another VM from it")
+	SnapshotOfUnplacedVM = define("SnapshotOfUnplacedVM",
+		"the snapshot %[1]s is on %[2]s, and the VM %[3]s has no host",
 		"'blixard vm clone %[1]s NAME' creates another VM from it")
 	SnapshotExists = define("SnapshotExists", "a snapshot named %[1]s exists", "use another name, or delete the existing snapshot")
 	SnapshotGone   = define("SnapshotGone", "the snapshot %[1]s is lost, because its host %[2]s was removed from the cluster", "")
@@ -252,10 +258,15 @@ var (
 		"stop another VM there, or change this one: 'blixard vm update %[2]s'")
 	UploadEnded       = define("UploadEnded", "the upload of the snapshot %[1]s has ended already", "start it again")
 	UploadHostRemoved = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
-	VMChanged         = define("VMChanged", "the VM %[1]s %[2]s", "read it again ('blixard vm get %[1]s'), and repeat the change")
-	VMDeleting        = define("VMDeleting", "the VM %[1]s is being deleted", "")
-	VMExists          = define("VMExists", "a VM named %[1]s exists", "'blixard vm update %[1]s' changes it; or use another name")
-	VMMoving          = define("VMMoving",
+	VMRecreated       = define("VMRecreated",
+		"the VM %[1]s was deleted and created again in the meantime",
+		"read it again ('blixard vm get %[1]s'), and repeat the change")
+	VMSpecChanged = define("VMSpecChanged",
+		"the VM %[1]s has spec generation %[2]s now, and the change refers to %[3]s",
+		"read it again ('blixard vm get %[1]s'), and repeat the change")
+	VMDeleting = define("VMDeleting", "the VM %[1]s is being deleted", "")
+	VMExists   = define("VMExists", "a VM named %[1]s exists", "'blixard vm update %[1]s' changes it; or use another name")
+	VMMoving   = define("VMMoving",
 		"the VM %[1]s is moving to another host",
 		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
 	VMNotFound      = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")

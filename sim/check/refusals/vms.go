@@ -110,7 +110,8 @@ func (p *prediction) update(op *logv1.UpdateVMOp) {
 		spec = merged
 		p.must(text.RevisionMissing, replaces && p.cmd.IfRevision == 0)
 	}
-	p.must(text.VMChanged, differs(op.Uid, vm.Uid) || differs(op.SpecGeneration, vm.SpecGeneration))
+	p.must(text.VMRecreated, differs(op.Uid, vm.Uid))
+	p.must(text.VMSpecChanged, differs(op.SpecGeneration, vm.SpecGeneration))
 	p.lease(spec)
 	p.resolvedSpec(spec, vm, false)
 	p.replacedSpec(vm, spec)

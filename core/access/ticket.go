@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
@@ -40,14 +39,23 @@ func CheckTicket(t *logv1.Ticket, u Use, now LeaderTime) *logv1.Error {
 	}
 	switch {
 	case u != Use{t.Holder.GetKey(), t.TargetKey, t.Purpose, t.Object}:
-		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TicketForOtherUse)
+		return &logv1.Error{
+			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
+			Reason:  "TicketForOtherUse",
+			Message: "the ticket is for another holder, host, purpose or object",
+		}
 	case t.Term == now.Term && now.Logged+now.Age <= t.Deadline:
 		return nil
 	// A new leader continues from the last entry, so its time may be earlier. Such a ticket is younger than the reading.
 	case t.Term > now.Term && now.Term != 0 && now.Age <= TicketLifetime:
 		return nil
 	}
-	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TicketExpired)
+	return &logv1.Error{
+		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
+		Reason:  "TicketExpired",
+		Message: "the ticket has expired, or the host has no contact with the leader that issued it",
+		Advice:  "try again",
+	}
 }
 
 // Orders are the orders of one host.

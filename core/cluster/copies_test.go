@@ -416,7 +416,8 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 	s = newCopyFixture(t)
 	onlyVoter := slices.Values([]*logv1.Node{{Id: s.ant, Server: logv1.ServerState_SERVER_STATE_VOTER}})
 	site, vm := s.State.copySite(), s.VM("db")
-	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; "+text.CopiesLackQuorum.With("bee", "ant"))
+	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; bee has all its data, but could not take over, "+
+		"because the servers have no quorum without ant")
 }
 
 func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
@@ -517,17 +518,18 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 	s := newCopyFixture(t)
 	s.fenceHost(s.ant, false)
 	s.runHosts()
-	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsAbsent.With("data", "ant", "10m"))), true)
+	wantEqual(t, strings.Contains(s.explain(), "the copy of data on ant catches up when it is usable again, "+
+		"or is replaced after 10m if another host fits"), true)
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.PlaceOp{})
 	s.apply(s.State.DueRepairs(s.meta.LoggedTime))
-	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopyIsBehind.With("data", "cat"))), true)
+	wantEqual(t, strings.Contains(s.explain(), "the copy of data on cat is not up to date yet; 'blixard volume list' shows the progress"), true)
 
 	s.runHosts()
 	wantEqual(t, strings.Contains(s.explain(), "cat can take over"), true)
 	scene{s.fixture}.editVM("db", fields{"Placement.TargetLease": logv1.LeaseClass_LEASE_CLASS_LONG})
-	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesAwaitLongLease.With("cat", "bee"))), true)
+	wantEqual(t, strings.Contains(s.explain(), "cat has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off bee'"), true)
 }
 
 // changeInSyncCopies reports one change of the in-sync copies of one volume by the writer on ant. host is the mirror that it concerns.
@@ -588,7 +590,8 @@ func TestInSyncCopiesOnDifferentHostsAreCollected(t *testing.T) {
 	s.changeInSyncCopies(s.VM("db").Volumes[1].Volume, dropCopy, s.cat)
 	s.fenceHost(s.ant, false)
 	s.fenceHost(s.ant, true)
-	wantEqual(t, strings.Contains(s.explain(), text.Sentence(text.CopiesScattered.With("ant"))), true)
+	wantEqual(t, strings.Contains(s.explain(), "each disk has an in-sync copy, but no host has them all; "+
+		"'blixard cluster remove ant --lost' collects them on one host"), true)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
 	s.accept(&logv1.PowerOp{Name: "db", Run: true})

@@ -714,7 +714,7 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	s.requestCordon("bee", true)
 	s.addVM("first", statefulSpec(onlyOn("cat")))
 	s.accept(op)
-	s.wantSummary("web", text.WaitsForHostWith.With("bee", text.DiskNamed.With("directory"), 0, 2))
+	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", text.DiskNamed.With("directory")))
 	s.refuse(&logv1.RemoveNodeOp{Name: "bee"}, codePrecondition, text.NodeHasDisks, "bee", "web")
 	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
 	s.loseHost("bee")

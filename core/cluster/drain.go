@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -403,7 +404,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
-		lost = "; " + text.HostNotResponding.With(record.DescribeSilence(n))
+		lost = "; the host has not responded" + record.DescribeSilence(n)
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
 		noRoom, awaits, relief := "", "", network.ReliefFor(vm, stopped.Apply(s.otherReplicas(vm)))
@@ -413,13 +414,13 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if to := s.liveTarget(r, vm, nil); to != nil {
-				m.Node, m.Message = to.Name, text.WouldMoveLive.With(to.Name, lost)+awaits
+				m.Node, m.Message = to.Name, fmt.Sprintf("the VM would move to %s while running", to.Name)+lost+awaits
 				list = append(list, m)
 				continue
 			}
 			if record.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
-				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(vm, s.liveNeed(vm), whyUnfit))
+				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, r.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
 				if stopLocal {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}
@@ -429,36 +430,38 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 		case logv1.DrainStep_DRAIN_STEP_MOVING:
 			switch {
 			case vm.Deleting:
-				m.Message = text.PlanDeleting.With(lost)
+				m.Message = "the VM is being deleted" + lost
 			case vm.GetMigration().GetOther() != nil && record.IsStandbyOn(vm, n.Id):
-				m.Message = text.PlanLeftovers.With(lost)
+				m.Message = "what is left of it there is being deleted" + lost
 			case vm.GetMigration().GetOther() != nil && !record.IsMigrating(vm): // migrated to n; the source is still cleaning up
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
 			case record.IsMigrating(vm) && vm.Migration.Offline:
 				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
-				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
+				m.Node, m.Message = vm.Migration.To, fmt.Sprintf("the VM is moving to %s while running", vm.Migration.To)+lost
 			default:
-				m.Message = text.PlanStopping.With(lost)
+				m.Message = "the VM is being stopped there" + lost
 			}
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			if !vm.Run {
-				m.Message = text.PlanStopped.With(lost)
+				m.Message = "the VM is stopped, and gets a new host when it is started" + lost
 				break
 			}
 			if to := r.claimHost(vm); to != nil {
-				m.Node, m.Message = to.Name, text.WouldMove.With(to.Name, lost)+relief.Clause()
+				m.Node, m.Message = to.Name, "the VM would be stopped, and started on "+to.Name+lost+relief.Clause()
 			} else if m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost; !relief.Relieved {
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
-			m.Message = text.PlanStays.With(s.notLiveClause(vm, noRoom))
+			m.Message = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
+			m.Message += s.notLiveClause(vm, noRoom)
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost) + awaits
+			m.Message = fmt.Sprintf("the disks keep the VM on its host, so it is stopped until 'blixard node restore %s'", n.Name)
+			m.Message += s.notLiveClause(vm, noRoom) + lost + awaits
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
-			m.Message = text.PlanHeld.With()
+			m.Message = "the disks keep the VM on its host, and it is stopped"
 			if record.HasFinished(vm) {
-				m.Message = text.PlanEnded.With()
+				m.Message = "the VM has ended, and its restart policy does not start it again"
 			}
 		}
 		if leaves := m.Step == logv1.DrainStep_DRAIN_STEP_NEXT; relief.Await == "" && (leaves || m.Step == logv1.DrainStep_DRAIN_STEP_STOPPING) {
@@ -473,14 +476,12 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 // or "". A non-empty why is used as that reason.
 func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 	if why == "" && !vm.Placement.Held && vm.Run {
-		if why, _ = s.whyNotLive(vm); why != "" {
-			why = text.NotLive.With(why)
-		}
+		why, _ = s.whyNotLive(vm)
 	}
 	if why == "" {
 		return ""
 	}
-	return "; " + text.It.With(why)
+	return "; the VM can't move while running: " + why
 }
 
 // whyNoHost lists why the hosts of the room can't satisfy the need of a VM, naming at most three. unfit,

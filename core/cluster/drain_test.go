@@ -88,7 +88,7 @@ func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("pinned", statelessSpec(onlyOn("ant"), fields{"Priority": 9}))
 	s.addVM("old", statelessSpec())
-	placed := text.PlacedMostFree.With("ant", s.addVM("young", statelessSpec()).Revision)
+	placed := placedOnEmptiest("ant", s.addVM("young", statelessSpec()).Revision)
 	s.runVM("web", statelessSpec(fields{"Priority": 5}))
 	s.addHost("bee")
 	moving := func(vm string) event { return event{"VMMoving", vm, "ant", text.VMDrained.With()} }
@@ -96,13 +96,13 @@ func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 	s.wantEvents(event{"NodeDraining", "", "ant", text.NodeDraining.With(2)}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")}, moving("old"))
 	s.observe("old", fields{"Phase": vmDeleting})
 	s.wantStatus("old", vmStopping, "Moving", text.LeavesDrained.With("ant"))
-	s.wantSummary("young", placed, text.LeavesInTurn.With())
+	s.wantSummary("young", placed, "this host is being drained; the VM leaves when it is next and another host has enough free resources")
 	s.wantPlan("ant", false,
 		planned{"pinned", stepWaits, "", "bee " + text.HostHasOtherLabel.With("host", "bee", "ant")},
-		planned{"web", stepMoving, "bee", text.PlanLive.With("bee", "")},
-		planned{"old", stepMoving, "", text.PlanStopping.With("")},
-		planned{"young", stepNext, "bee", text.WouldMove.With("bee", "")})
-	s.wantPlan("bee", false, planned{"web", stepMoving, "", text.PlanLeftovers.With("")})
+		planned{"web", stepMoving, "bee", "the VM is moving to bee while running"},
+		planned{"old", stepMoving, "", "the VM is being stopped there"},
+		planned{"young", stepNext, "bee", "the VM would be stopped, and started on bee"})
+	s.wantPlan("bee", false, planned{"web", stepMoving, "", "what is left of it there is being deleted"})
 	s.advanceTo(switched)
 	s.wantPlan("bee", false, planned{"web", stepMoving, "", text.SourceCleansUp.With("ant")})
 	s.advanceTo(done)
@@ -118,7 +118,7 @@ func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 func TestDrainTriesLiveMigrationOnce(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	for _, op := range []proto.Message{&logv1.MigrateVMOp{Name: "web"}, &logv1.DrainOp{Name: "ant"}} {
-		s.wantPlan("ant", false, planned{"web", stepNext, "bee", text.WouldMoveLive.With("bee", "")})
+		s.wantPlan("ant", false, planned{"web", stepNext, "bee", "the VM would move to bee while running"})
 		s.accept(op)
 		s.accept(&logv1.CancelMigrationOp{Name: "web"})
 		s.observeOther("web", asRemoved)
@@ -139,25 +139,25 @@ func TestDrainWaitsForSnapshotAndForHost(t *testing.T) {
 	s.suspect("ant", true)
 	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
 	s.wantEvents(event{"NodeDraining", "", "ant", text.NodeDraining.With(2)})
-	silent := "; " + text.HostNotResponding.With(s.since("ant"))
-	s.wantPlan("ant", false, planned{"web", stepNext, "bee", text.WouldMove.With("bee", silent)},
-		planned{"db", stepStopping, "", text.PlanStopLocal.With("ant", notLive(text.IsNotRunning.With("pending")), silent)})
+	silent := "; the host has not responded" + s.since("ant")
+	s.wantPlan("ant", false, planned{"web", stepNext, "bee", "the VM would be stopped, and started on bee" + silent},
+		planned{"db", stepStopping, "", stopsOnAnt + notLive(text.IsNotRunning.With("pending")) + silent})
 	s.fence("ant", epochFenced)
 	s.wantEvent("NodeDrained", "", "ant", text.NodeDrained.With(0))
 }
 
-func notLive(why string) string { return "; " + text.It.With(text.NotLive.With(why)) }
+func notLive(why string) string { return "; the VM can't move while running: " + why }
 
 func TestVMWithDisksIsHeldUntilNodeIsRestored(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("idle", statefulSpec())
 	s.accept(&logv1.PowerOp{Name: "idle"})
 	s.runVM("web", statefulSpec())
-	idle, why := planned{"idle", stepStays, "", text.PlanStays.With("")}, notLive(text.NoOtherHost.With())
+	idle, why := planned{"idle", stepStays, "", staysOnHost}, notLive(text.NoOtherHost.With())
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantNode("ant", fields{"Drain.Done": true})
-	s.wantPlan("ant", false, idle, planned{"web", stepStays, "", text.PlanStays.With(why)})
-	s.wantPlan("ant", true, idle, planned{"web", stepStopping, "", text.PlanStopLocal.With("ant", why, "")})
+	s.wantPlan("ant", false, idle, planned{"web", stepStays, "", staysOnHost + why})
+	s.wantPlan("ant", true, idle, planned{"web", stepStopping, "", stopsOnAnt + why})
 	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
 	s.wantEvents(event{"VMHeld", "web", "ant", text.VMHeld.With()})
 	wantFields(t, s.assigned("ant", "web"), fields{"Run": false, "Remove": false})
@@ -183,7 +183,7 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVM("web", statefulSpec())
 	s.accept(&logv1.DrainOp{Name: "ant"})
-	s.wantSummary("web", text.PlacedMostFree.With("ant", s.index-1))
+	s.wantSummary("web", placedOnEmptiest("ant", s.index-1))
 	s.observe("web", fields{"Phase": vmStarting})
 	s.observe("web")
 	s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
@@ -195,7 +195,9 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 func TestPlanDependsOnStateOfVM(t *testing.T) {
 	base := webScene(t, statelessSpec())
 	base.observe("web", fields{"Phase": vmStopped})
-	moves, ended, held := planned{"web", stepNext, "bee", text.WouldMove.With("bee", "")}, planned{"web", stepStopped, "", text.PlanEnded.With()}, planned{"web", stepStopped, "", text.PlanHeld.With()}
+	moves := planned{"web", stepNext, "bee", "the VM would be stopped, and started on bee"}
+	ended := planned{"web", stepStopped, "", "the VM has ended, and its restart policy does not start it again"}
+	held := planned{"web", stepStopped, "", "the disks keep the VM on its host, and it is stopped"}
 	for _, c := range []struct {
 		vm   fields
 		want planned
@@ -204,12 +206,12 @@ func TestPlanDependsOnStateOfVM(t *testing.T) {
 		{fields{"FinishedRun": 1}, ended},
 		{fields{"FinishedRun": 1, "RunGeneration": 2}, moves},
 		{fields{"Placement.Held": true}, moves},
-		{fields{"FinishedRun": 1, "Run": false}, planned{"web", stepNext, "", text.PlanStopped.With("")}},
-		{fields{"Deleting": true}, planned{"web", stepMoving, "", text.PlanDeleting.With("")}},
-		{fields{"Spec.OnHostLoss": wait}, planned{"web", stepStays, "", text.PlanStays.With(notLive(text.IsNotRunning.With("stopped")))}},
+		{fields{"FinishedRun": 1, "Run": false}, planned{"web", stepNext, "", "the VM is stopped, and gets a new host when it is started"}},
+		{fields{"Deleting": true}, planned{"web", stepMoving, "", "the VM is being deleted"}},
+		{fields{"Spec.OnHostLoss": wait}, planned{"web", stepStays, "", staysOnHost + notLive(text.IsNotRunning.With("stopped"))}},
 		{fields{"Spec.OnHostLoss": wait, "Run": false}, held},
 		{fields{"Spec.OnHostLoss": wait, "Placement.Held": true}, held},
-		{fields{"Spec.OnHostLoss": wait, "Placement.Held": true, "Status.Phase": vmStopping}, planned{"web", stepStopping, "", text.PlanStopLocal.With("ant", "", "")}},
+		{fields{"Spec.OnHostLoss": wait, "Placement.Held": true, "Status.Phase": vmStopping}, planned{"web", stepStopping, "", stopsOnAnt}},
 	} {
 		s := base.fork()
 		s.editVM("web", c.vm)
@@ -285,3 +287,9 @@ func TestVMThatArrivesOnDrainedHostLeavesAgain(t *testing.T) {
 	s.observeOther("web", asRemoved)
 	s.wantVM("web", fields{"Migration.From": "bee", "Migration.To": "ant"})
 }
+
+// The plans for a VM whose disks keep it on a drained host.
+const (
+	staysOnHost = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
+	stopsOnAnt  = "the disks keep the VM on its host, so it is stopped until 'blixard node restore ant'"
+)

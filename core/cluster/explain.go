@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"iter"
 
 	"github.com/blixard/blixard/core/network"
@@ -65,7 +66,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm)
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + network.DescribeConflicts(out.Vm.PortConflicts))
 	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
-		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))
+		out.Summary += "; a start would be refused now: " + refusal.Error.Message
 	}
 	return out, nil
 }
@@ -91,10 +92,10 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	p, lacksData := vm.Placement, s.describeMissingData(vm)
 	if p == nil {
 		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
-			return text.DeletingBecause.With(s.describeDeletion(vm))
+			return "the VM is being deleted: " + s.describeDeletion(vm)
 		}
 		if !record.NeedsHost(vm) {
-			return text.StoppedUnplaced.With()
+			return "the VM is stopped and has no host"
 		}
 		if s.Unsettled(vm) {
 			return vm.GetStatus().GetMessage() + "; " + record.DescribeSettling(s.meta)
@@ -103,52 +104,54 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 			return lacksData
 		}
 		if l := s.vmNeed(vm).Local; len(l) > 0 && l[0].Where != "" {
-			return text.WaitsForHostWith.With(l[0].Where, l[0].What, fits, hosts)
+			return fmt.Sprintf("the VM waits for %s, which has its %s; %d of %d hosts are suitable now", l[0].Where, l[0].What, fits, hosts)
 		}
-		why := text.WaitsForHost.With(fits, hosts)
+		why := fmt.Sprintf("the VM waits for a host; %d of %d are suitable now", fits, hosts)
 		if l := record.DescribeHostLoss(vm); l != "" {
 			why += "; " + l
 		}
 		return why
 	}
 	node := s.Node(p.NodeId)
-	why := text.PlacedMostFree.With(node.GetName(), p.Incarnation.GetIndex())
+	why := fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)",
+		node.GetName(), p.Incarnation.GetIndex())
 	if m := vm.Migration; !m.GetOffline() && m.GetId() != 0 && m.Id == p.Incarnation.GetIndex() {
-		why = text.CameLive.With(m.From, node.GetName(), m.Id)
+		why = fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", m.From, node.GetName(), m.Id)
 	} else if l := s.vmNeed(vm).Local; len(l) > 0 {
-		why = text.PlacedForLocal.With(node.GetName(), p.Incarnation.GetIndex(), l[0].What)
+		why = fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), l[0].What, p.Incarnation.GetIndex())
 	} else if name := vm.Spec.GetService(); name != "" {
-		why = text.PlacedSpread.With(node.GetName(), p.Incarnation.GetIndex(), name)
+		why = fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources (log entry %d)",
+			node.GetName(), name, p.Incarnation.GetIndex())
 	}
 	switch {
 	case vm.Deleting:
-		why = text.DeletingBecause.With(s.describeDeletion(vm))
+		why = "the VM is being deleted: " + s.describeDeletion(vm)
 	case s.Held(node) != "":
-		why += "; " + text.But.With(s.Held(node))
+		why += "; but " + s.Held(node)
 	case node.Host.Shutdown.GetComplete() && s.Refused(node) == "":
-		why += "; " + text.But.With(text.NodeShutDown.With())
+		why += "; but " + text.NodeShutDown.With()
 	case isUnresponsive(node):
 		why = s.explainHostWait(vm, node)
 	case lacksData != "":
-		why += "; " + text.But.With(lacksData)
+		why += "; but " + lacksData
 	case record.IsMigrating(vm):
-		why += "; " + text.BeingMigrated.With(record.DescribeMigration(vm), vm.Migration.Message)
+		why += fmt.Sprintf("; the VM is being moved %s: %s", record.DescribeMigration(vm), vm.Migration.Message)
 	case record.IsMigratingOffline(vm) && p.Leaving, p.Evacuated:
-		why += "; " + text.LeavesIt.With()
+		why += "; the VM is leaving this host, and starts on another one"
 	case p.Leaving && p.UnlessRun:
-		why += "; " + text.TriedElsewhere.With()
+		why += "; the VM did not start there, and another host tries"
 	case p.Leaving:
-		why += "; " + text.LeavesItDrained.With()
+		why += "; the VM is leaving this host, which is being drained, and starts on another one"
 	case node.Host.Facts.GetDiskHangs():
-		why += "; " + text.But.With(text.NodeDiskHangs.With())
+		why += "; but " + text.NodeDiskHangs.With()
 	case p.Held:
-		why += "; " + text.StoppedUntilRestore.With(node.GetName())
+		why += fmt.Sprintf("; this host is drained, and the VM stays stopped there until 'blixard node restore %s'", node.GetName())
 	case node.GetDrain() != nil && s.drainStep(node, vm, false) == logv1.DrainStep_DRAIN_STEP_NEXT:
-		why += "; " + text.LeavesInTurn.With()
+		why += "; this host is being drained; the VM leaves when it is next and another host has enough free resources"
 	case vm.GetStatus().GetReason() == diskFull:
-		why += "; " + text.PausedBecause.With(vm.Status.Message)
+		why += "; the VM is paused: " + vm.Status.Message
 	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
-		why += "; " + text.But.With(vm.Status.Message)
+		why += "; but " + vm.Status.Message
 	case record.DescribeCrashLoop(vm) != "":
 		why += "; " + record.DescribeCrashLoop(vm)
 	case record.DescribeHostLoss(vm) != "":
@@ -156,9 +159,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case record.DescribeRestart(vm) != "":
 		why += "; " + record.DescribeRestart(vm)
 	case vm.PauseSession != 0:
-		why += "; " + text.PausedWhileBackedUp.With()
+		why += "; the VM is paused during a backup"
 	case vm.Paused:
-		why += "; " + text.PausedUntilResume.With(vm.Name)
+		why += fmt.Sprintf("; the VM is paused until 'blixard vm resume %s'", vm.Name)
 	}
 	if t := record.DescribeEarlierHost(vm); t != "" && !vm.Deleting {
 		why += "; " + t

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -47,13 +48,13 @@ func TestDisksOnUnresponsiveHostRuleOutOthers(t *testing.T) {
 		s.wantReasons("web", 1, want...)
 		s.loseHost("ant")
 		s.addVM("db", statelessSpec(onlyOn("cat")))
-		s.wantSummary("db", text.WaitsForHost.With(0, 1))
+		s.wantSummary("db", "the VM waits for a host; 0 of 1 are suitable now")
 	}
 }
 
 func TestSummaryNamesMostImportantCondition(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	placed := text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index)
+	placed := placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index)
 	crash := &logv1.Failure{Attempt: 3, Reason: "Crashed", Message: "first\nsecond", Time: &timestamppb.Timestamp{Seconds: 60}}
 	const minute = "1970-01-01 00:01:00 UTC"
 	for _, c := range []struct {
@@ -61,26 +62,28 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 		want string
 	}{
 		{fields{"Status.LastFailure": crash, "Status.Attempt": 3}, ""},
-		{fields{"Status.Attempt": 4, "Paused": true}, text.PausedUntilResume.With("web")},
-		{fields{"PauseSession": 5}, text.PausedWhileBackedUp.With()},
-		{fields{"Paused": false, "PauseSession": 0}, text.RestartedBecause.With(minute, 3, "Crashed: first")},
-		{fields{"Status.LastFailure.Reason": "Unhealthy", "HostLoss.Time.Seconds": 59}, text.RestartedBecause.With(minute, 3, "first")},
-		{fields{"HostLoss.Node": "bee", "HostLoss.Time.Seconds": 60}, text.EarlierHostLost.With("bee", " at "+minute)},
-		{fields{"HostLoss.Node": "ant", "Status.Failures": 2}, text.HostReturnedRestarted.With(" at " + minute)},
+		{fields{"Status.Attempt": 4, "Paused": true}, "the VM is paused until 'blixard vm resume web'"},
+		{fields{"PauseSession": 5}, "the VM is paused during a backup"},
+		{fields{"Paused": false, "PauseSession": 0}, fmt.Sprintf("the VM was restarted at %s, because attempt 3 had ended: Crashed: first", minute)},
+		{fields{"Status.LastFailure.Reason": "Unhealthy", "HostLoss.Time.Seconds": 59}, fmt.Sprintf("the VM was restarted at %s, because attempt 3 had ended: first", minute)},
+		{fields{"HostLoss.Node": "bee", "HostLoss.Time.Seconds": 60}, "the earlier host bee was lost at " + minute},
+		{fields{"HostLoss.Node": "ant", "Status.Failures": 2}, fmt.Sprintf("the host was lost at %s, and has restarted the VM after its return", minute)},
 		{fields{"Status.Failures": 3, "Status.ExitCode": 9, "Run": false}, ""},
-		{fields{"Run": true}, text.InCrashLoop.With(3, text.WithExitCode.With(9), "web")},
-		{fields{"Status.Reason": diskFull, "Status.Message": "full"}, text.PausedBecause.With("full")},
-		{fields{"Placement.Held": true}, text.StoppedUntilRestore.With("ant")},
-		{fields{"Placement.Leaving": true}, text.LeavesItDrained.With()},
-		{fields{"Placement.UnlessRun": true}, text.TriedElsewhere.With()},
-		{fields{"Migration.State": logv1.MigrationState_MIGRATION_STATE_LEAVING}, text.LeavesIt.With()},
+		{fields{"Run": true}, "the VM is in a crash loop: it has failed 3 times in a row, each time within a minute, " +
+			"so the delay before each restart grows to at most 5 minutes; the last time it ended with exit code 9; " +
+			"'blixard vm get web' shows the failure, and 'blixard vm logs web' its last output"},
+		{fields{"Status.Reason": diskFull, "Status.Message": "full"}, "the VM is paused: full"},
+		{fields{"Placement.Held": true}, "this host is drained, and the VM stays stopped there until 'blixard node restore ant'"},
+		{fields{"Placement.Leaving": true}, "the VM is leaving this host, which is being drained, and starts on another one"},
+		{fields{"Placement.UnlessRun": true}, "the VM did not start there, and another host tries"},
+		{fields{"Migration.State": logv1.MigrationState_MIGRATION_STATE_LEAVING}, "the VM is leaving this host, and starts on another one"},
 	} {
 		s.editVM("web", c.more)
 		s.wantSummary("web", strings.TrimSuffix(clauses(placed, c.want), "; "))
 	}
 	s.editVM("web", fields{"Placement": nil, "HostLoss.Time": nil, "Status": nil})
 	s.editNode("ant", fields{"Cordoned": true})
-	s.wantSummary("web", text.WaitsForHost.With(1, 2), text.EarlierHostLost.With("ant", ""))
+	s.wantSummary("web", "the VM waits for a host; 1 of 2 are suitable now", "the earlier host ant was lost")
 }
 
 func TestSummaryNamesDataThatDecidesTheHost(t *testing.T) {
@@ -88,7 +91,12 @@ func TestSummaryNamesDataThatDecidesTheHost(t *testing.T) {
 	s.requestVolume("store", 30, "bee")
 	s.requestCordon("bee", true)
 	what := s.vmNeed(s.addVM("web", specWithVolumes("store"))).Local[0].What
-	s.wantSummary("web", text.WaitsForHostWith.With("bee", what, 0, 2))
+	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", what))
 	s.requestCordon("bee", false)
-	s.wantSummary("web", text.PlacedForLocal.With("bee", s.index, what))
+	s.wantSummary("web", fmt.Sprintf("the VM was placed on bee, which has its %s (log entry %d)", what, s.index))
+}
+
+// placedOnEmptiest returns the usual beginning of the summary of a placed VM.
+func placedOnEmptiest(host string, index uint64) string {
+	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)", host, index)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/member"
@@ -100,27 +101,30 @@ func (s *State) Unready(n *logv1.Node) string {
 	case h == nil:
 		return ""
 	case refused != "":
-		return text.NodeWithoutLease.With(refused)
+		return "the node responds, but gets no lease: " + refused
 	case n.Lost:
-		return text.NodeLostMayRun.With(n.Name)
+		return fmt.Sprintf("the node was removed as lost, and its VMs may still run on the machine; "+
+			"if the machine is off, run 'blixard node confirm-off %s'", n.Name)
 	case h.Epoch == 0:
-		return text.NodeNeverResponded.With()
+		return "the node has not responded since it joined"
 	case h.Shutdown.GetComplete():
 		return text.NodeShutDown.With()
 	case h.Lapsed:
-		return text.NodeLapsed.With()
+		return "the node responds, but its lease has expired, which has ended its VMs with short leases; it gets a new lease within one lease"
 	case isUnresponsive(n):
-		return text.NodeSilent.With(record.DescribeSilence(n), n.Name)
+		return fmt.Sprintf("the node has not responded%s; if its machine is off, 'blixard node confirm-off %s' lets its VMs start elsewhere at once",
+			record.DescribeSilence(n), n.Name)
 	case h.Facts.GetDiskHangs():
 		return text.NodeDiskHangs.With()
 	case h.Shutdown != nil:
 		return text.HostShutsDown.With()
 	case n.Drain != nil:
-		return text.NodeDrainedUntil.With(n.Name)
+		return fmt.Sprintf("the node is drained until 'blixard node restore %s'", n.Name)
 	case n.Cordoned:
-		return text.NodeCordonedUntil.With(n.Name)
+		return fmt.Sprintf("the node is cordoned until 'blixard node uncordon %s'", n.Name)
 	case h.Facts.GetDiskShortage() != nil:
-		return text.NodeDiskNearlyFull.With(h.Facts.DiskShortage.NeededMib)
+		return fmt.Sprintf("the disk of the node is nearly full; new VMs are placed here when %d MiB are free; "+
+			"'blixard disk list --orphaned' shows what can be deleted", h.Facts.DiskShortage.NeededMib)
 	}
 	return ""
 }

@@ -79,12 +79,13 @@ func TestRefusalIsShownUntilHostIsSuspect(t *testing.T) {
 		s.apply(boot)
 		s.wantEvents(event{"HostRefused", "", "ant", text.HostRefused.With("twin", why)})
 		s.wantNode("ant", fields{"Host.Epoch": 2, "Host.Suspect": false, "Host.Off": true, "Host.RefusedBoot": "twin", "Host.HeardRevision": s.index})
-		wantEqual(t, s.Unready(s.NodeByName("ant")), text.NodeWithoutLease.With(why))
-		s.wantSummary("web", text.HostWithoutLease.With("ant", why))
+		wantEqual(t, s.Unready(s.NodeByName("ant")), "the node responds, but gets no lease: "+why)
+		s.wantSummary("web", "the host ant responds, but gets no lease: "+why)
 		s.ignore(boot)
 		s.suspect("ant", true)
 		s.wantNode("ant", fields{"Host.RefusedMachineIds": nil, "Host.RefusedBoots": []string{"HostCloned twin"}})
-		wantEqual(t, s.Unready(s.NodeByName("ant")), text.NodeSilent.With(since, "ant"))
+		wantEqual(t, s.Unready(s.NodeByName("ant")), fmt.Sprintf("the node has not responded%s; if its machine is off, "+
+			"'blixard node confirm-off ant' lets its VMs start elsewhere at once", since))
 	}
 }
 
@@ -112,12 +113,15 @@ func TestUnreadyGivesMostSevereReason(t *testing.T) {
 		want string
 	}{
 		{nil, ""},
-		{fields{"Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 900}}, text.NodeDiskNearlyFull.With(900)},
-		{fields{"Cordoned": true}, text.NodeCordonedUntil.With("ant")},
-		{fields{"Drain.Parallel": 2}, text.NodeDrainedUntil.With("ant")},
-		{fields{"Host.Suspect": true}, text.NodeSilent.With(" lately", "ant")},
-		{fields{"Host.Epoch": 0}, text.NodeNeverResponded.With()},
-		{fields{"Lost": true}, text.NodeLostMayRun.With("ant")},
+		{fields{"Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 900}}, "the disk of the node is nearly full; new VMs are placed here when 900 MiB are free; " +
+			"'blixard disk list --orphaned' shows what can be deleted"},
+		{fields{"Cordoned": true}, "the node is cordoned until 'blixard node uncordon ant'"},
+		{fields{"Drain.Parallel": 2}, "the node is drained until 'blixard node restore ant'"},
+		{fields{"Host.Suspect": true}, "the node has not responded lately; if its machine is off, " +
+			"'blixard node confirm-off ant' lets its VMs start elsewhere at once"},
+		{fields{"Host.Epoch": 0}, "the node has not responded since it joined"},
+		{fields{"Lost": true}, "the node was removed as lost, and its VMs may still run on the machine; " +
+			"if the machine is off, run 'blixard node confirm-off ant'"},
 		{fields{"Host": nil}, ""},
 	} {
 		n = edited(n, c.more)

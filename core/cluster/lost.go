@@ -181,34 +181,34 @@ func (s *State) freeName(name, suffix string) string {
 // explainHostWait returns what a VM on an unresponsive host waits for, and until when.
 func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if why := s.Refused(n); why != "" {
-		return text.HostWithoutLease.With(n.Name, why)
+		return fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, why)
 	}
 	why := text.HostSilent.With(n.Name, record.DescribeSilence(n))
 	if n.Lost {
-		why += ", " + text.AndRemovedAsLost.With()
+		why += ", and was removed as lost"
 	}
 	lease := record.EnforcedLease(vm, n)
-	confirm := "; " + text.ConfirmOffEndsWait.With(n.Name)
+	confirm := fmt.Sprintf("; if its machine is off, 'blixard node confirm-off %s' ends the wait", n.Name)
 	switch {
 	case n.Host.Off:
-		return text.ConfirmedOff.With(why)
+		return why + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"
 	case !n.Lost && record.WaitsForHost(vm):
-		why += "; " + text.DisksKeepItThere.With()
+		why += "; the VM has its disks there, so it is not started elsewhere"
 		if s.isFencedFor(n, vm) {
 			return why
 		}
-		return text.AndMayRunThere.With(why)
+		return why + ", and may still run there"
 	case lease == logv1.LeaseClass_LEASE_CLASS_NONE:
-		return text.MayRunWithoutLease.With(why, confirm)
+		return why + "; the VM may still run there, and no lease ends it" + confirm
 	case !n.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:
-		return text.MayRunLongLease.With(why, confirm)
+		return why + "; the VM may still run there until the long lease has expired" + confirm
 	}
 	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
-	why += "; " + text.MayRunUntilLease.With() + s.windowEndClause(n, long)
+	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(n, long)
 	if record.WaitsForHost(vm) {
-		return text.ThenStopped.With(why, confirm)
+		return why + ", and stays stopped then" + confirm
 	}
-	return text.ThenElsewhere.With(why, confirm)
+	return why + ", and starts on another host then" + confirm
 }
 
 // windowEndClause returns a clause with the estimated end of an unresponsive host's window, or "".

@@ -84,10 +84,10 @@ func TestFreeNameIsValidAndUnused(t *testing.T) {
 func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	base := webScene(t, statelessSpec())
 	base.editNode("ant", fields{"Host.Suspect": true, "Host.SilentSince.Seconds": 3600})
-	silent, confirm := text.HostSilent.With("ant", base.since("ant")), "; "+text.ConfirmOffEndsWait.With("ant")
-	lost, kept := silent+", "+text.AndRemovedAsLost.With(), clauses(silent, text.DisksKeepItThere.With())
+	silent, confirm := text.HostSilent.With("ant", base.since("ant")), "; if its machine is off, 'blixard node confirm-off ant' ends the wait"
+	lost, kept := silent+", and was removed as lost", clauses(silent, "the VM has its disks there, so it is not started elsewhere")
 	until := func(why, clock string) string { // the windows are 23.8 s and 4405.5 s
-		return clauses(why, text.MayRunUntilLease.With()) + ", " + text.AboutTime.With("1970-01-01 "+clock+" UTC")
+		return clauses(why, "the VM may still run there until its lease has certainly expired") + ", " + text.AboutTime.With("1970-01-01 "+clock+" UTC")
 	}
 	for _, c := range []struct {
 		node  fields
@@ -95,16 +95,16 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 		lease logv1.LeaseClass
 		want  string
 	}{
-		{nil, replace, leaseShort, text.ThenElsewhere.With(until(silent, "01:00:24"), confirm)},
-		{nil, replace, leaseLong, text.MayRunLongLease.With(silent, confirm)},
-		{nil, replace, leaseNone, text.MayRunWithoutLease.With(silent, confirm)},
-		{nil, wait, leaseLong, text.AndMayRunThere.With(kept)},
+		{nil, replace, leaseShort, until(silent, "01:00:24") + ", and starts on another host then" + confirm},
+		{nil, replace, leaseLong, silent + "; the VM may still run there until the long lease has expired" + confirm},
+		{nil, replace, leaseNone, silent + "; the VM may still run there, and no lease ends it" + confirm},
+		{nil, wait, leaseLong, kept + ", and may still run there"},
 		{fields{"Host.EpochState": epochFencedLong}, wait, leaseLong, kept},
-		{fields{"Host.EpochState": epochFencedLong}, wait, leaseNone, text.AndMayRunThere.With(kept)},
+		{fields{"Host.EpochState": epochFencedLong}, wait, leaseNone, kept + ", and may still run there"},
 		{fields{"Host.EpochState": epochOff}, wait, leaseNone, kept},
-		{fields{"Host.Off": true}, wait, leaseLong, text.ConfirmedOff.With(silent)},
-		{fields{"Lost": true}, wait, leaseLong, text.ThenStopped.With(until(lost, "02:13:26"), confirm)},
-		{fields{"Host.SilentSince": nil}, replace, leaseShort, text.ThenElsewhere.With(clauses(text.HostSilent.With("ant", " lately"), text.MayRunUntilLease.With()), confirm)},
+		{fields{"Host.Off": true}, wait, leaseLong, silent + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"},
+		{fields{"Lost": true}, wait, leaseLong, until(lost, "02:13:26") + ", and stays stopped then" + confirm},
+		{fields{"Host.SilentSince": nil}, replace, leaseShort, clauses(text.HostSilent.With("ant", " lately"), "the VM may still run there until its lease has certainly expired") + ", and starts on another host then" + confirm},
 	} {
 		s := base.fork()
 		s.editNode("ant", c.node)

@@ -246,7 +246,7 @@ func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
 	s.accept(&logv1.RestoreNodeOp{Name: "bee"})
 	deleted := s.fork()
 	deleted.accept(&logv1.DeleteVMOp{Name: "web"})
-	deleted.wantSummary("web", text.DeletingBecause.With(text.HostIsStoppingIt.With("bee")))
+	deleted.wantSummary("web", "the VM is being deleted: "+text.HostIsStoppingIt.With("bee"))
 	s.observeOther("web", asRemoved)
 	s.wantHost("web", "bee")
 }

@@ -1,11 +1,11 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -50,7 +50,7 @@ func (s *State) describeResize(vm *logv1.VM) string {
 	}
 	var list []string
 	if m := record.DescribeMemory(vm); m != "" {
-		list = append(list, text.MemoryIs.With(m))
+		list = append(list, "memory: "+m)
 	}
 	history := s.History(vm.Name)
 	i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == st.SpecGeneration })
@@ -59,10 +59,11 @@ func (s *State) describeResize(vm *logv1.VM) string {
 	}
 	was := history[i].Spec
 	if st.BootedMemoryMib == 0 && was.GetMemoryMib() != vm.Spec.MemoryMib {
-		list = append(list, text.MemoryNoBalloon.With(was.MemoryMib, vm.Spec.MemoryMib))
+		list = append(list, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+
+			"so the new size of %d MiB takes effect at the next start", was.MemoryMib, vm.Spec.MemoryMib))
 	}
 	if was.GetVcpus() != vm.Spec.Vcpus {
-		list = append(list, text.VCPUsAtNextStart.With(was.Vcpus, vm.Spec.Vcpus))
+		list = append(list, fmt.Sprintf("the number of vCPUs changes from %d to %d at the next start", was.Vcpus, vm.Spec.Vcpus))
 	}
 	return strings.Join(list, "; ")
 }

@@ -9,7 +9,8 @@ import (
 )
 
 func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
-	started, ballooned := text.MemoryAsStarted.With(500), text.MemoryBallooned.With(400, 500)
+	started := "500 MiB, as at its start"
+	ballooned := "400 of the 500 MiB that it was started with; the balloon holds the rest, which stays reserved until the next start"
 	for _, c := range []struct {
 		spec, booted, has uint64
 		message, want     string
@@ -17,12 +18,12 @@ func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
 		{500, 0, 0, "", ""},
 		{500, 500, 500, "", ""},
 		{400, 500, 400, "old", ballooned},
-		{300, 500, 500, "", clauses(started, text.MemoryTargetPending.With(300))},
-		{500, 500, 0, "", clauses(started, text.MemoryTargetPending.With(500))},
-		{300, 500, 400, "busy\nmore", clauses(ballooned, text.MemoryTargetBut.With(300, "busy"))},
-		{600, 500, 500, "old", clauses(started, text.MemoryAtNextStart.With(600))},
-		{600, 500, 400, "", clauses(ballooned, text.MemoryTargetPending.With(500), text.MemoryAtNextStart.With(600))},
-		{600, 500, 400, "busy", clauses(ballooned, text.MemoryTargetBut.With(500, "busy"), text.MemoryAtNextStart.With(600))},
+		{300, 500, 500, "", clauses(started, "the target is 300 MiB, and the guest has been asked")},
+		{500, 500, 0, "", clauses(started, "the target is 500 MiB, and the guest has been asked")},
+		{300, 500, 400, "busy\nmore", clauses(ballooned, "the target is 300 MiB, but busy")},
+		{600, 500, 500, "old", clauses(started, "the next start gives the guest 600 MiB, including the memory for its kernel")},
+		{600, 500, 400, "", clauses(ballooned, "the target is 500 MiB, and the guest has been asked", "the next start gives the guest 600 MiB, including the memory for its kernel")},
+		{600, 500, 400, "busy", clauses(ballooned, "the target is 500 MiB, but busy", "the next start gives the guest 600 MiB, including the memory for its kernel")},
 	} {
 		vm := &logv1.VM{Spec: &logv1.VMSpec{MemoryMib: c.spec}, Status: &logv1.VMStatus{BootedMemoryMib: c.booted, MemoryMib: c.has, MemoryMessage: c.message}}
 		wantEqual(t, record.DescribeMemory(vm), text.Sentence(c.want))
@@ -31,9 +32,10 @@ func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
 
 func TestExplainNamesPendingResize(t *testing.T) {
 	base := webScene(t, statelessSpec())
-	placed := text.PlacedMostFree.With("ant", base.VM("web").Placement.Incarnation.Index)
-	memory, vcpus := text.MemoryNoBalloon.With(300, 512), text.VCPUsAtNextStart.With(3, 1)
-	balloon := text.MemoryIs.With(text.MemoryBallooned.With(200, 300))
+	placed := placedOnEmptiest("ant", base.VM("web").Placement.Incarnation.Index)
+	memory := "the VM runs with 300 MiB of memory and without a balloon, so the new size of 512 MiB takes effect at the next start"
+	vcpus := "the number of vCPUs changes from 3 to 1 at the next start"
+	balloon := "memory: 200 of the 300 MiB that it was started with; the balloon holds the rest, which stays reserved until the next start"
 	for _, c := range []struct {
 		spec, seen fields
 		want       string
@@ -56,7 +58,7 @@ func TestDefaultSizeIsNoResize(t *testing.T) {
 	spec := statelessSpec(fields{"Vcpus": 0, "MemoryMib": 0})
 	s := webScene(t, spec)
 	s.accept(updateCmd("web", edited(spec, fields{"Priority": 2})))
-	s.wantSummary("web", text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index))
+	s.wantSummary("web", placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index))
 }
 
 func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {

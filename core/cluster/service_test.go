@@ -71,7 +71,7 @@ func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
 		s.wantHost(want[0], want[1])
 	}
 	s.wantPlan("cat", false, planned{"load", stepWaits, "", s.DrainMoves(false, s.NodeByName("cat"))[0].Message},
-		planned{"web-2", stepNext, "ant", text.WouldMove.With("ant", "")}, planned{"web-4", stepNext, "bee", text.WouldMove.With("bee", "")})
+		planned{"web-2", stepNext, "ant", "the VM would be stopped, and started on ant"}, planned{"web-4", stepNext, "bee", "the VM would be stopped, and started on bee"})
 }
 
 // drainReplicas drains the host of replicas that can't move live, because they run an older spec.
@@ -91,7 +91,8 @@ func TestDrainWaitsForAnotherReplica(t *testing.T) {
 	s := drainReplicas(t, "web-1", "web-2")
 	s.observe("web-1", asRemoved)
 	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_UNCHECKED})
-	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", text.WouldMove.With("bee", "") + "; " + text.AwaitsReplica.With("web-1")})
+	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", "the VM would be stopped, and started on bee; " +
+		"the VM is the last healthy replica, and runs until web-1 is in service"})
 	s.observe("web-1", asServing)
 	s.wantVM("web-2", fields{"Placement.Leaving": true})
 }
@@ -100,7 +101,8 @@ func TestDrainDoesNotWaitForReplicaThatHangsInItsBoot(t *testing.T) {
 	s := drainReplicas(t, "web-1", "web-2")
 	s.observe("web-1", asRemoved)
 	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING, "Reason": vmm.BootOverdue})
-	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", text.WouldMove.With("bee", "") + "; " + text.AwaitsStandIn.With()})
+	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", "the VM would be stopped, and started on bee; " +
+		"the VM is the last healthy replica, so a temporary one starts first"})
 }
 
 func TestDrainStopsLocalReplicaAfterAnotherHasStarted(t *testing.T) {
@@ -183,11 +185,11 @@ func TestDryRunCountsReplicasThatItStops(t *testing.T) {
 			s.accept(updateCmd(vm.name, edited(vm.spec, fields{"Priority": 1})))
 		}
 		s.addHost("bee")
-		want := text.AwaitsStandIn.With()
+		want := "the VM is the last healthy replica, so a temporary one starts first"
 		if how == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-			want = text.AwaitsReplica.With("web-1")
+			want = "the VM is the last healthy replica, and runs until web-1 is in service"
 		}
-		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence(text.WouldMove.With("bee", "")+"; "+want))
+		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence("the VM would be stopped, and started on bee; "+want))
 	}
 }
 

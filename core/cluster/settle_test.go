@@ -13,7 +13,7 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s := old.restored()
 	until := text.OldVMsAwaitLease.With("")
 	held := text.HeldUntilSettled.With(until)
-	s.wantSummary("web", text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index), text.But.With(held))
+	s.wantSummary("web", placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index), "but "+held)
 	wantEqual(t, s.MayNotBoot(s.NodeByName("ant"), "boot-ant", nil), held)
 	wantEqual(t, len(s.Disposals(s.id("bee"), []*logv1.FoundVM{s.filesOf("web")})), 0)
 	s.refuseMoves(true, immobile{nil, text.NotSettled.With(), text.WaitUntilSettled.With()})

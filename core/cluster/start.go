@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
@@ -104,7 +105,7 @@ func (s *State) failedHosts(vm *logv1.VM) (list []uint64) {
 func (s *State) whyAvoided(vm *logv1.VM, node uint64) string {
 	for _, f := range vm.StartFailures {
 		if f.NodeId == node && s.meta.LoggedTime < f.LoggedTime+retryHostAfter {
-			return text.HostDidNotStartIt.With(f.Message)
+			return fmt.Sprintf("did not start the VM (%s)", f.Message)
 		}
 	}
 	return ""

@@ -220,19 +220,19 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	s.observe("web", asRemoved)
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
 	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee")})
-	placed, before := text.PlacedMostFree.With("bee", s.index), text.DidNotStartBefore.With("ant", why)
+	placed, before := placedOnEmptiest("bee", s.index), fmt.Sprintf("the VM did not start on ant before (%s)", why)
 
 	s.now = retry - 1e9 - 1
 	s.observe("web", notStarted)
 	s.wantSummary("web", placed, before)
-	s.wantReasons("web", 0, text.HostDidNotStartIt.With(why))
+	s.wantReasons("web", 0, fmt.Sprintf("did not start the VM (%s)", why))
 	s.wantReasons("web", 1)
 	s.now = retry - 1e9
 	s.observe("web", notStarted)
-	s.wantSummary("web", placed, text.TriedElsewhere.With(), before)
+	s.wantSummary("web", placed, "the VM did not start there, and another host tries", before)
 	s.wantReasons("web", 0)
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	s.wantSummary("web", text.DeletingBecause.With(text.HostIsStoppingIt.With("bee")))
+	s.wantSummary("web", "the VM is being deleted: "+text.HostIsStoppingIt.With("bee"))
 }
 
 func TestFailedStartLeavesOtherVMsInPlace(t *testing.T) {

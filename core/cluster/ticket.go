@@ -1,10 +1,10 @@
 package cluster
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/blixard/blixard/core/access"
-	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
@@ -15,12 +15,22 @@ func (s *State) AllowedUse(u access.Use) *logv1.Error {
 	holder, target := s.Member(u.Holder), s.Member(u.Target)
 	switch {
 	case holder == nil || target == nil:
-		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.UseOutsideCluster)
+		return &logv1.Error{
+			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
+			Reason:  "UseOutsideCluster",
+			Message: "one of the two nodes is not a member of the cluster",
+			Advice:  "'blixard node list' shows the members",
+		}
 	case IsServer(holder) || s.hostNeeds(holder.Id, target.Id, u):
 		return nil
 	}
 	purpose := strings.ToLower(strings.TrimPrefix(u.Purpose.String(), "PURPOSE_"))
-	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.UseNotNeeded, holder.Name, purpose, u.Object, target.Name)
+	object := strings.ToValidUTF8(u.Object, "\uFFFD") // the holder chooses it
+	return &logv1.Error{
+		Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
+		Reason:  "UseNotNeeded",
+		Message: fmt.Sprintf("no VM of %s needs the %s %.200s at %s", holder.Name, purpose, object, target.Name),
+	}
 }
 
 // IssueTicket returns the ticket for a use at the leader's present time, or the refusal.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"iter"
 	"strings"
 
@@ -61,10 +62,11 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	}
 	vm.Status.Phase, vm.Status.Reason = logv1.Phase_PHASE_UNREACHABLE, "HostSilent"
 	if refused != "" {
-		vm.Status.Reason, vm.Status.Message = "HostRefused", text.HostWithoutLease.With(n.Name, refused)
+		vm.Status.Reason, vm.Status.Message = "HostRefused", fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, refused)
 		return vm
 	}
-	vm.Status.Message = text.HostSilentBefore.With(n.Name, record.DescribeSilence(n), record.DescribePhase(st.GetPhase()))
+	vm.Status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
+		n.Name, record.DescribeSilence(n), record.DescribePhase(st.GetPhase()))
 	return vm
 }
 

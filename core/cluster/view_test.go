@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"fmt"
 	"reflect"
 	"testing"
 	"time"
@@ -24,13 +25,13 @@ func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
 	wantShown(running, nil)
 	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: vm.Placement.Epoch, Suspect: true})
 	since := " " + text.SinceTime.With(s.Node(s.ant).Host.SilentSince.AsTime().Format(time.DateTime)+" UTC")
-	wantShown(running, &logv1.VMStatus{Phase: unreachable, Reason: "HostSilent", Message: text.HostSilentBefore.With("ant", since, "running")})
+	wantShown(running, &logv1.VMStatus{Phase: unreachable, Reason: "HostSilent", Message: fmt.Sprintf("the host ant has not responded%s; the last known state was running", since)})
 	for _, phase := range []logv1.Phase{logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, unreachable} {
 		wantShown(phase, nil)
 	}
 	s.fenceHost(s.ant, false)
 	s.bootAs(s.ant, "second", "other")
-	wantShown(unreachable, &logv1.VMStatus{Phase: unreachable, Reason: "HostRefused", Message: text.HostWithoutLease.With("ant", s.Refused(s.Node(s.ant)))})
+	wantShown(unreachable, &logv1.VMStatus{Phase: unreachable, Reason: "HostRefused", Message: "the host ant responds, but gets no lease: " + s.Refused(s.Node(s.ant))})
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	wantShown(logv1.Phase_PHASE_DELETING, &logv1.VMStatus{Phase: logv1.Phase_PHASE_DELETING, Message: text.DeletionWaitsForHost.With("ant")})
 }

@@ -81,7 +81,7 @@ func TestDeleteIsImmediateIfNothingCanRun(t *testing.T) {
 	s.fence("ant", epochFenced)
 	early := s.fork()
 	early.accept(&logv1.DeleteVMOp{Name: "web"})
-	early.wantSummary("web", text.DeletingBecause.With(text.DeletionWaitsForHost.With("ant")))
+	early.wantSummary("web", "the VM is being deleted: "+text.DeletionWaitsForHost.With("ant"))
 	s.fence("ant", epochFencedLong)
 	wantFields(t, s.accept(&logv1.DeleteVMOp{Name: "web"}).GetVm(), fields{"Deleting": true, "Revision": s.index})
 	s.wantEvent("VMReleased", "web", "ant", text.DeletedHostGone.With())
@@ -130,7 +130,7 @@ func TestStoppedVMIsNotPlaced(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "web"})
 	s.wantStatus("web", vmStopped, "Stopped", text.StoppedBeforePlaced.With())
 	s.addHost("ant")
-	s.wantSummary("web", text.StoppedUnplaced.With())
+	s.wantSummary("web", "the VM is stopped and has no host")
 	s.accept(&logv1.PowerOp{Name: "web", Run: true})
 	s.wantHost("web", "ant")
 }

@@ -71,9 +71,9 @@ func (s scene) wantVoters(want ...string) {
 	}
 }
 
-func (s scene) wantExplained(name string, t *text.Template, args ...any) {
+func (s scene) wantExplained(name, want string) {
 	s.t.Helper()
-	wantEqual(s.t, s.State.Voting().Explain(s.NodeByName(name)), t.With(append([]any{name}, args...)...))
+	wantEqual(s.t, s.State.Voting().Explain(s.NodeByName(name)), want)
 }
 
 func TestReplacementStandsByUntilTheVoterIsRemoved(t *testing.T) {
@@ -97,7 +97,7 @@ func TestReplacementStandsByUntilTheVoterIsRemoved(t *testing.T) {
 			s.accept(sentBy(c, nodeOp("new", true, true)))
 			s.joinAs("later", 0)
 			s.wantVoters(append(rest, "ant")...)
-			s.wantExplained("new", text.NoVoteStandby, "10m")
+			s.wantExplained("new", "new has no vote, and replaces a voter that is removed or has been absent for 10m")
 			s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 			s.wantVoters(append(rest, "new")...)
 			s.wantEvents(event{"VoteGained", "", "new", text.VoteGained.With(len(rest) + 1)})
@@ -142,7 +142,7 @@ func TestDemotedServerNeverVotesByItself(t *testing.T) {
 	s.joinAs("new", roleStandby)
 	s.accept(&logv1.SetVoteOp{Name: "cat"})
 	s.wantEvents(event{"NodeDemoted", "", "cat", text.DemoteOrdered.With()})
-	s.wantExplained("cat", text.VoteEnding)
+	s.wantExplained("cat", "cat was demoted, and votes until the other voters have a quorum without it")
 	s.wantVoters("server", "ant", "bee")
 	s.ignore(&logv1.SetVoteOp{Name: "cat"})
 	s.accept(&logv1.SetVoteOp{Name: "new"})
@@ -150,7 +150,7 @@ func TestDemotedServerNeverVotesByItself(t *testing.T) {
 	wantEqual(t, s.changeVotes(3_600_000), false)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.wantVoters("server", "bee")
-	s.wantExplained("cat", text.NoVoteDemoted)
+	s.wantExplained("cat", "cat was demoted, and votes only after 'blixard node promote cat'")
 	s.accept(&logv1.SetVoteOp{Name: "cat", Vote: true})
 	s.wantVoters("server", "bee", "cat")
 }
@@ -186,7 +186,7 @@ func TestPromotedHostVotesAfterItHasStartedAsServer(t *testing.T) {
 	s.accept(op)
 	s.wantNode("ant", fields{"Server": serverJoining, "ServerSince": s.index})
 	s.wantVoters("server")
-	s.wantExplained("ant", text.NoVoteNotStarted)
+	s.wantExplained("ant", "ant has not started as a server yet; the log of its daemon has the reason if that lasts")
 	s.apply(&logv1.SetAddressOp{NodeId: s.id("ant"), Start: 7})
 	s.wantVoters("server", "ant")
 }

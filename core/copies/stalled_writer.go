@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -69,9 +70,9 @@ func (s Site) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume
 	case vm.Placement.Abandoned:
 		return text.VolumeNote.With(v.Name, v.Status.Message)
 	case v.Status.Fault == logv1.FileFault_FILE_FAULT_HUNG:
-		return text.WaitsForHungDisk.With(v.Name, v.Node)
+		return fmt.Sprintf("%s waits for the disk of %s, because no host with an in-sync copy can take over now", v.Name, v.Node)
 	}
-	return text.WaitsForSpace.With(v.Name, v.Node)
+	return fmt.Sprintf("%s waits for free space on %s, because the VM moves only to a host with an in-sync copy and free space", v.Name, v.Node)
 }
 
 // IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't carry out orders while its

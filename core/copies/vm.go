@@ -2,6 +2,7 @@ package copies
 
 import (
 	"cmp"
+	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -243,21 +244,22 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	}
 	hasNoSession := func(v *logv1.ClusterVolume) bool { return v.Replication.Epoch == nil }
 	if responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && slices.ContainsFunc(volumes, hasNoSession) {
-		return "; " + text.CopiesNeedRestart.With(vm.Name)
+		return fmt.Sprintf("; it would not survive the loss of its host until 'blixard vm restart %s' begins the copies", vm.Name)
 	}
 	for _, v := range volumes {
 		for _, c := range v.Copies {
 			if n := s.Node(c.NodeId); n != nil && s.WhyNotRecoverable(v, n) == nil {
 				if _, err := s.Recover(Group{Volumes: volumes}, n); err == nil {
-					return "; " + text.OrRecoverVolume.With(v.Name, n.Name)
+					return fmt.Sprintf("; 'blixard volume recover %s --from %s' continues with an older copy, and loses the newest writes", v.Name, n.Name)
 				}
 			}
 		}
 	}
 	if s.areScattered(vm, volumes) {
-		return "; " + text.CopiesScattered.With(vm.Placement.Node)
+		return fmt.Sprintf("; each disk has an in-sync copy, but no host has them all; 'blixard cluster remove %s --lost' collects them on one host",
+			vm.Placement.Node)
 	}
-	return "; " + text.CopiesNotInSync.With() + s.describeRepair(volumes)
+	return "; it would not survive the loss of its host, because no other host has an in-sync copy of all its data" + s.describeRepair(volumes)
 }
 
 // DescribeFaults returns a clause for each copy of a VM's data that differs, has gone back in time or makes no progress.
@@ -281,7 +283,7 @@ func (s Site) DescribeFaults(vm *logv1.VM) string {
 			host := s.Node(c.NodeId).GetName()
 			add(s.describeStall(v, c))
 			if c.Mirror.GetQueued() {
-				add(text.CopyIsQueued.With(v.Name, host))
+				add(fmt.Sprintf("the copy of %s on %s catches up when that host has finished other copies", v.Name, host))
 			}
 			if canBeRepaired(c.Mirror) {
 				add(text.CopyDiffers.With(v.Name, host, v.Node, DifferingKiB(c.Mirror)))
@@ -296,11 +298,14 @@ func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
 	inSync := InSyncHosts(v)
 	switch {
 	case len(inSync) == 0:
-		return text.OnlyOutdatedCopy.With(v.Name, v.Node)
+		return fmt.Sprintf("the copy of %s on %s has gone back in time, and no in-sync copy is left; "+
+			"'blixard volume recover %s --from %s' continues with it, and loses the newer writes", v.Name, v.Node, v.Name, v.Node)
 	case slices.ContainsFunc(inSync, func(id uint64) bool { return responds(s.Node(id)) }):
 		return ""
 	}
-	return text.InSyncCopyIsSilent.With(v.Name, v.Node, s.Node(inSync[0]).GetName())
+	return fmt.Sprintf("the copy of %s on %s has gone back in time, and only %s has an in-sync copy, so the VM waits for that host; "+
+		"if it never returns, 'blixard volume recover %s --from %s' continues without the newer writes",
+		v.Name, v.Node, s.Node(inSync[0]).GetName(), v.Name, v.Node)
 }
 
 // areScattered reports whether the in-sync copies of a VM on a silent host are on different responding hosts.
@@ -326,9 +331,10 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 		case m == nil || m.InSync || m.Retiring:
 		case m.Queued || s.describeStall(v, c) != "": // see DescribeFaults
 		case m.AbsentSince == 0:
-			return "; " + text.CopyIsBehind.With(v.Name, host)
+			return fmt.Sprintf("; the copy of %s on %s is not up to date yet; 'blixard volume list' shows the progress", v.Name, host)
 		default:
-			note = "; " + text.CopyIsAbsent.With(v.Name, host, text.Millis(s.Settings.GetCopyAbsenceMs()))
+			note = fmt.Sprintf("; the copy of %s on %s catches up when it is usable again, or is replaced after %s if another host fits",
+				v.Name, host, text.Millis(s.Settings.GetCopyAbsenceMs()))
 		}
 	}
 	return note
@@ -345,22 +351,22 @@ func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
 	hosts := strings.Join(names, " or ")
 	switch risk {
 	case Waits:
-		return text.CopiesAwaitOperator.With(hosts, vm.Placement.Node)
+		return fmt.Sprintf("%s has all its data, and takes over only after 'blixard node confirm-off %s'", hosts, vm.Placement.Node)
 	case NoQuorum:
-		return text.CopiesLackQuorum.With(hosts, vm.Placement.Node)
+		return fmt.Sprintf("%s has all its data, but could not take over, because the servers have no quorum without %s", hosts, vm.Placement.Node)
 	case NoHostFits:
-		return text.CopiesLackMemory.With(hosts)
+		return hosts + " has all its data, but could not run it now"
 	case LongLease:
-		return text.CopiesAwaitLongLease.With(hosts, vm.Placement.Node)
+		return fmt.Sprintf("%s has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off %s'", hosts, vm.Placement.Node)
 	}
-	return text.CopiesKeepItSafe.With(hosts)
+	return hosts + " can take over with all its data"
 }
 
 // describeShortage names the first volume that has fewer in-sync copies than it should, or returns "".
 func describeShortage(volumes []*logv1.ClusterVolume) string {
 	for _, v := range volumes {
 		if has := len(InSyncHosts(v)); has < Wanted(v) {
-			return "; " + text.CopiesTooFew.With(v.Name, has, Wanted(v))
+			return fmt.Sprintf("; %s has %d in-sync copies, and should have %d", v.Name, has, Wanted(v))
 		}
 	}
 	return ""
@@ -380,11 +386,13 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
 	switch {
 	case On(v, host.Id) == nil && hasOtherFile(v, host):
-		return text.CopyBackBlocked.With(v.Name, host.Name)
+		return fmt.Sprintf("%s is copied back to %s when you have attached or deleted its old file there; see 'blixard disk list --orphaned'",
+			v.Name, host.Name)
 	case On(v, host.Id) == nil && s.freeMiB(host) < record.VolumeMiB(v):
-		return text.CopyBackLacksSpace.With(v.Name, host.Name, record.VolumeMiB(v))
+		return fmt.Sprintf("the VM stays on %s, and %s is copied back there when you have freed %d MiB of disk", host.Name, v.Name, record.VolumeMiB(v))
 	}
-	return text.CopyBack.With(v.Name, host.Name)
+	return fmt.Sprintf("the VM stays on %s, and can start when %s has been copied back there; 'blixard volume list' shows the progress",
+		host.Name, v.Name)
 }
 
 // AwaitsDisks reports whether a VM is still to get the content of a disk: from a search, a snapshot or a directory of its host.

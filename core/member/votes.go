@@ -1,6 +1,7 @@
 package member
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -253,19 +254,19 @@ func (g Group) Explain(n *logv1.Node) string {
 	case n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED, !stays(n), keepsVote(n):
 		return ""
 	case n.Server == voter:
-		return text.VoteEnding.With(n.Name)
+		return n.Name + " was demoted, and votes until the other voters have a quorum without it"
 	case n.Demoted:
-		return text.NoVoteDemoted.With(n.Name)
+		return fmt.Sprintf("%s was demoted, and votes only after 'blixard node promote %s'", n.Name, n.Name)
 	case AwaitsStart(n):
-		return text.NoVoteNotStarted.With(n.Name)
+		return n.Name + " has not started as a server yet; the log of its daemon has the reason if that lasts"
 	case n.Absence != nil:
-		return text.NoVoteAbsent.With(n.Name)
+		return n.Name + " has no vote, and does not respond"
 	case n.Standby && g.open() == 0:
-		return text.NoVoteStandby.With(n.Name, g.absenceLimit())
+		return fmt.Sprintf("%s has no vote, and replaces a voter that is removed or has been absent for %s", n.Name, g.absenceLimit())
 	case n.Standby && g.count(shallVote)+min(g.open(), g.count(isSpare)) < usualVoters && len(g.Meta.Voters) == 1:
-		return text.NoVoteSecond.With(n.Name)
+		return n.Name + " votes when a third server has joined"
 	}
-	return text.NoVoteCopying.With(n.Name)
+	return n.Name + " votes when it has copied the state of the cluster"
 }
 
 func refusal(t *text.Template, args ...any) *logv1.Error {

@@ -2,6 +2,7 @@ package network
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -99,19 +100,19 @@ func IsHeld(f *logv1.FloatingAddress, host *logv1.Node) bool {
 	return f.Verified && standing(host) > unresponsive && FloatingReportOf(f, host).GetHeld()
 }
 
-// WhyNotHeld returns a marker of package text for an address that is neither held nor in use.
+// WhyNotHeld returns why an address is neither held nor in use. The result may be a marker of package text.
 func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
 	switch detail := host.GetHost().GetNetwork().GetDetail(); {
 	case host == nil:
 		return text.FloatingUnassigned.With(f.Address)
 	case standing(host) <= unresponsive:
-		return text.FloatingHostSilent.With(host.Name)
+		return host.Name + " has no lease, and no other host can take the address now"
 	case strings.Contains(detail, f.Address+":"):
-		return text.FloatingFailed.With(host.Name, detail)
+		return fmt.Sprintf("%s reports: %s", host.Name, detail)
 	case !f.Verified:
-		return text.FloatingProbed.With(host.Name)
+		return host.Name + " checks whether another machine has the address"
 	}
-	return text.FloatingNotReported.With(host.Name)
+	return host.Name + " has not reported yet that it holds the address"
 }
 
 func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool) {

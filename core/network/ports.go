@@ -304,7 +304,7 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 func DescribeConflicts(list []*logv1.PortConflict) (clauses string) {
 	for _, c := range list {
 		port := vmspec.FormatPorts(&logv1.PortRange{Port: c.Port, Protocol: c.Protocol})
-		clauses += "; " + text.PortLeftOut.With(c.Node, port, c.Program)
+		clauses += fmt.Sprintf("; the host %s does not offer port %s, because %s uses it there", c.Node, port, c.Program)
 	}
 	return clauses
 }

@@ -1,11 +1,11 @@
 package network
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
@@ -82,9 +82,9 @@ func NeedsStandIn(standIn, vm *logv1.VM, host *logv1.Node) bool {
 func (r Relief) Clause() string {
 	switch {
 	case r.Await != "":
-		return "; " + text.AwaitsReplica.With(r.Await)
+		return fmt.Sprintf("; the VM is the last healthy replica, and runs until %s is in service", r.Await)
 	case r.StandIn != nil:
-		return "; " + text.AwaitsStandIn.With()
+		return "; the VM is the last healthy replica, so a temporary one starts first"
 	}
 	return ""
 }

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -32,7 +33,8 @@ func DescribeRestart(vm *logv1.VM) string {
 	if f.Reason == "Unhealthy" {
 		why = FirstLine(f.Message)
 	}
-	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
+	return fmt.Sprintf("the VM was restarted at %s, because attempt %d had ended: %s",
+		f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
 }
 
 // DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
@@ -61,7 +63,10 @@ func DescribeCrashLoop(vm *logv1.VM) string {
 	if st.GetFailures() < CrashLoops || !vm.Run {
 		return ""
 	}
-	return text.InCrashLoop.With(st.GetFailures(), DescribeLastEnd(st), vm.Name)
+	return fmt.Sprintf("the VM is in a crash loop: it has failed %d times in a row, each time within a minute, "+
+		"so the delay before each restart grows to at most 5 minutes; the last time it ended %s; "+
+		"'blixard vm get %s' shows the failure, and 'blixard vm logs %s' its last output",
+		st.GetFailures(), DescribeLastEnd(st), vm.Name, vm.Name)
 }
 
 // DescribeLastEnd returns how a VM ended last, as a clause that follows "it ended". A VM that has never run,
@@ -72,16 +77,16 @@ func DescribeLastEnd(st *logv1.VMStatus) string {
 		reason = st.GetReason()
 	}
 	if st.GetExitCode() == 0 && reason != "" {
-		return text.Sentence(text.BySignal.With(reason))
+		return "by " + reason
 	}
-	return text.Sentence(text.WithExitCode.With(st.GetExitCode()))
+	return fmt.Sprintf("with exit code %d", st.GetExitCode())
 }
 
 // DescribeEarlierHost returns where else a VM was tried before it was placed on its host; "" if nowhere.
 func DescribeEarlierHost(vm *logv1.VM) string {
 	for _, f := range slices.Backward(vm.StartFailures) {
 		if f.NodeId != vm.GetPlacement().GetNodeId() {
-			return text.DidNotStartBefore.With(f.Node, f.Message)
+			return fmt.Sprintf("the VM did not start on %s before (%s)", f.Node, f.Message)
 		}
 	}
 	return ""
@@ -99,9 +104,9 @@ func DescribeHostLoss(vm *logv1.VM) string {
 		when = " at " + l.Time.AsTime().Format("2006-01-02 15:04:05 UTC")
 	}
 	if l.Node == vm.GetPlacement().GetNode() {
-		return text.HostReturnedRestarted.With(when)
+		return fmt.Sprintf("the host was lost%s, and has restarted the VM after its return", when)
 	}
-	return text.EarlierHostLost.With(l.Node, when)
+	return fmt.Sprintf("the earlier host %s was lost%s", l.Node, when)
 }
 
 // DescribeToken returns the message of an event about a token.
@@ -233,20 +238,20 @@ func DescribeMemory(vm *logv1.VM) string {
 	if boot == 0 || boot == want && has == want {
 		return ""
 	}
-	why := text.MemoryAsStarted.With(boot)
+	why := fmt.Sprintf("%d MiB, as at its start", boot)
 	if has != boot && has != 0 {
-		why = text.MemoryBallooned.With(has, boot)
+		why = fmt.Sprintf("%d of the %d MiB that it was started with; the balloon holds the rest, which stays reserved until the next start", has, boot)
 	}
 	switch {
 	case has != min(want, boot) && st.GetMemoryMessage() != "":
-		why += "; " + text.MemoryTargetBut.With(min(want, boot), FirstLine(st.GetMemoryMessage()))
+		why += fmt.Sprintf("; the target is %d MiB, but %s", min(want, boot), FirstLine(st.GetMemoryMessage()))
 	case has != min(want, boot):
-		why += "; " + text.MemoryTargetPending.With(min(want, boot))
+		why += fmt.Sprintf("; the target is %d MiB, and the guest has been asked", min(want, boot))
 	}
 	if want > boot {
-		why += "; " + text.MemoryAtNextStart.With(want)
+		why += fmt.Sprintf("; the next start gives the guest %d MiB, including the memory for its kernel", want)
 	}
-	return text.Sentence(why)
+	return why
 }
 
 // DescribeVolumeUser names a VM that holds a volume, with the reason if its spec does not explain that.

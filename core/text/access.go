@@ -23,25 +23,20 @@ var (
 	StateFull = define("StateFull",
 		"the records of the cluster use %[1]s MiB, and the limit for the role %[2]s is %[3]s MiB",
 		"delete VMs, snapshots or other resources with large specs or annotations")
-	TokenForAPI       = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
-	TokenForNode      = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
-	TokenForUser      = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
-	TicketExpired     = define("TicketExpired", "the ticket has expired, or the host has no contact with the leader that issued it", "try again")
-	TicketForOtherUse = define("TicketForOtherUse", "the ticket is for another holder, host, purpose or object", "")
-	TokenCreated      = define("TokenCreated", "token %[1]s, of the kind %[2]s", "")
-	TokenInvalid      = define("TokenInvalid",
+	TokenForAPI  = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
+	TokenForNode = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
+	TokenForUser = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
+	TokenInvalid = define("TokenInvalid",
 		"the token is not valid here: it has expired, was revoked or used, or has another purpose",
 		"ask an admin for a new token")
-	TokenKindInvalid  = define("TokenKindInvalid", "the kind of the token is missing or unknown", "create a token for a node, a user or the API")
-	TokenLifetime     = define("TokenLifetime", "the lifetime is not between one second and ten years", "use a time such as 24h")
-	TokenNameInUse    = define("TokenNameInUse", "an API token named %[1]s exists", "use another name, or revoke that token")
-	TokenNotFound     = define("TokenNotFound", "no token has the id %[1]s", "'blixard token list' shows the existing ones")
-	TooManyTokens     = define("TooManyTokens", "the cluster has %[1]s tokens, which is the limit", "revoke some of those in 'blixard token list'")
-	TooManyUsers      = define("TooManyUsers", "the cluster has %[1]s users, which is the limit", "remove some of those in 'blixard user list'")
-	UseNotNeeded      = define("UseNotNeeded", "no VM of %[1]s needs the %[2]s %[3]s at %[4]s", "")
-	UseOutsideCluster = define("UseOutsideCluster", "one of the two nodes is not a member of the cluster", "'blixard node list' shows the members")
-	UserHasRole       = define("UserHasRole", "%[1]s has the role %[2]s", "")
-	UserNotFound      = define("UserNotFound",
+	TokenKindInvalid = define("TokenKindInvalid", "the kind of the token is missing or unknown", "create a token for a node, a user or the API")
+	TokenLifetime    = define("TokenLifetime", "the lifetime is not between one second and ten years", "use a time such as 24h")
+	TokenNameInUse   = define("TokenNameInUse", "an API token named %[1]s exists", "use another name, or revoke that token")
+	TokenNotFound    = define("TokenNotFound", "no token has the id %[1]s", "'blixard token list' shows the existing ones")
+	TooManyTokens    = define("TooManyTokens", "the cluster has %[1]s tokens, which is the limit", "revoke some of those in 'blixard token list'")
+	TooManyUsers     = define("TooManyUsers", "the cluster has %[1]s users, which is the limit", "remove some of those in 'blixard user list'")
+	UserHasRole      = define("UserHasRole", "%[1]s has the role %[2]s", "")
+	UserNotFound     = define("UserNotFound",
 		"no user is named %[1]s",
 		"'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
 	UserRemoved = define("UserRemoved", "%[1]s is removed", "")

@@ -44,33 +44,11 @@ var (
 	CopyPromoted = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
 	CopyRemoved  = define("CopyRemoved", "the copy of %[1]s on %[2]s is removed", "")
 
-	CopiesAwaitOperator  = define("CopiesAwaitOperator", "%[1]s has all its data, and takes over only after 'blixard node confirm-off %[2]s'", "")
-	CopiesLackQuorum     = define("CopiesLackQuorum", "%[1]s has all its data, but could not take over, because the servers have no quorum without %[2]s", "")
-	CopiesAwaitLongLease = define("CopiesAwaitLongLease",
-		"%[1]s has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off %[2]s'", "")
-	CopiesScattered = define("CopiesScattered",
-		"each disk has an in-sync copy, but no host has them all; 'blixard cluster remove %[1]s --lost' collects them on one host", "")
-	CopiesTooFew      = define("CopiesTooFew", "%[1]s has %[2]s in-sync copies, and should have %[3]s", "")
-	CopiesCatchUp     = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
-	CopiesKeepItSafe  = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
-	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
-	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
-	CopiesNotInSync   = define("CopiesNotInSync", "it would not survive the loss of its host, because no other host has an in-sync copy of all its data", "")
-	CopyBack          = define("CopyBack",
-		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
-	CopyBackBlocked = define("CopyBackBlocked",
-		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --orphaned'", "")
-	CopyBackLacksSpace = define("CopyBackLacksSpace",
-		"the VM stays on %[2]s, and %[1]s is copied back there when you have freed %[3]s MiB of disk", "")
+	CopiesCatchUp    = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
 	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
 	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with an in-sync copy of its disks", "")
-	NoInSyncCopy = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
-	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
+	NoInSyncCopy     = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
 	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
-
-	CopyIsAbsent = define("CopyIsAbsent",
-		"the copy of %[1]s on %[2]s catches up when it is usable again, or is replaced after %[3]s if another host fits", "")
-	CopyIsBehind = define("CopyIsBehind", "the copy of %[1]s on %[2]s is not up to date yet; 'blixard volume list' shows the progress", "")
 
 	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
 
@@ -93,7 +71,6 @@ var (
 		"the copy of %[1]s on %[2]s has writes that the writer has lost, and becomes an orphaned disk: 'blixard disk list --orphaned'", "")
 	CopyHealed = define("CopyHealed",
 		"%[2]s could not read blocks of %[1]s, which were replaced from another copy; check the disk of that host", "")
-	CopyIsQueued    = define("CopyIsQueued", "the copy of %[1]s on %[2]s catches up when that host has finished other copies", "")
 	CopyLacksSource = define("CopyLacksSource",
 		"the copy of %[1]s on %[2]s can't catch up, because %[3]s can't read some blocks; "+
 			"'blixard volume repair %[1]s --from %[2]s' accepts the version of those blocks on %[2]s, which may be outdated", "")
@@ -102,12 +79,6 @@ var (
 		"the copy of %[1]s on %[2]s is too slow to catch up, and is replaced after %[3]s if another host fits", "")
 	CopyUnreachable = define("CopyUnreachable",
 		"the copy of %[1]s on %[2]s does not answer the writer on %[3]s, and is replaced after %[4]s if another host fits", "")
-	InSyncCopyIsSilent = define("InSyncCopyIsSilent",
-		"the copy of %[1]s on %[2]s has gone back in time, and only %[3]s has an in-sync copy, so the VM waits for that host; "+
-			"if it never returns, 'blixard volume recover %[1]s --from %[2]s' continues without the newer writes", "")
-	OnlyOutdatedCopy = define("OnlyOutdatedCopy",
-		"the copy of %[1]s on %[2]s has gone back in time, and no in-sync copy is left; "+
-			"'blixard volume recover %[1]s --from %[2]s' continues with it, and loses the newer writes", "")
 	RecoverUnreadable = define("RecoverUnreadable", "the writer of %[1]s is on %[3]s, and needs only its unreadable blocks from %[2]s",
 		"'blixard volume repair %[1]s --from %[2]s' accepts the version of those blocks on %[2]s, which may be outdated")
 )

@@ -48,7 +48,6 @@ var (
 	PortIsPublished = define("PortIsPublished",
 		"port %[1]s is already published by the VM %[2]s",
 		"use another port, or stop that VM: 'blixard stop %[2]s'")
-	PortLeftOut   = define("PortLeftOut", "the host %[1]s does not offer port %[2]s, because %[3]s uses it there", "")
 	PortOfNode    = define("PortOfNode", "port %[1]s is Blixard's own port on the node %[2]s", "use another port")
 	PortsMissing  = define("PortsMissing", "the request names no port", "name one, such as 5432 or 53/udp")
 	PortsOnBridge = define("PortsOnBridge",

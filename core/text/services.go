@@ -2,10 +2,6 @@ package text
 
 // The sentences about services and their replicas.
 var (
-	AwaitsReplica = define("AwaitsReplica", "the VM is the last healthy replica, and runs until %[1]s is in service", "")
-	AwaitsStandIn = define("AwaitsStandIn", "the VM is the last healthy replica, so a temporary one starts first", "")
-	PlacedSpread  = define("PlacedSpread",
-		"the VM was placed on %[1]s, the suitable host with the fewest replicas of %[3]s, and then the most free resources (log entry %[2]s)", "")
 	ServiceInvalid = define("ServiceInvalid",
 		"%[1]q is not the name of a service",
 		"write NAME or PROJECT/NAME, each with the characters of a VM's name")

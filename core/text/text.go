@@ -1,4 +1,4 @@
-// Package text has the sentences of errors, events and statuses that the cluster decides on.
+// Package text has the sentences of errors, events and statuses that the state stores.
 //
 // # The model
 //
@@ -16,6 +16,11 @@
 //	"\x1eHostLost\x1dn1\x1f"  ──►  "the host n1 was lost, and all its leases have expired"
 //
 // # Writing a template
+//
+// Only a message that the state stores needs a template. That includes the refusals of Apply, because
+// a repeated request gets the stored answer. Any other message, such as the summary of 'vm explain', is
+// a plain string where it is used. Give each variant of a sentence its own template, and don't join
+// fragments: a nested template is a reason, a remedy, or a value such as a time or a list.
 //
 // The message says what is wrong, with the value. The advice says what to do next. Both are
 // clauses without a full stop. All templates are in this package, where a test reads them as a whole:

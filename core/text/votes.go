@@ -7,12 +7,6 @@ var (
 		"without the vote of %[1]s, the cluster would have no quorum: only %[2]s of the %[3]s other voters would respond",
 		"start %[4]s, or take its vote first: blixard node demote %[4]s")
 	DemoteOrdered      = define("DemoteOrdered", "the server shall not vote, until it is promoted", "")
-	NoVoteAbsent       = define("NoVoteAbsent", "%[1]s has no vote, and does not respond", "")
-	NoVoteCopying      = define("NoVoteCopying", "%[1]s votes when it has copied the state of the cluster", "")
-	NoVoteDemoted      = define("NoVoteDemoted", "%[1]s was demoted, and votes only after 'blixard node promote %[1]s'", "")
-	NoVoteNotStarted   = define("NoVoteNotStarted", "%[1]s has not started as a server yet; the log of its daemon has the reason if that lasts", "")
-	NoVoteSecond       = define("NoVoteSecond", "%[1]s votes when a third server has joined", "")
-	NoVoteStandby      = define("NoVoteStandby", "%[1]s has no vote, and replaces a voter that is removed or has been absent for %[2]s", "")
 	PromoteBeyondLimit = define("PromoteBeyondLimit", "the cluster has %[1]s servers, which is the limit",
 		"promote one of them, or remove one with 'blixard cluster remove NAME'")
 	PromoteHostOnly = define("PromoteHostOnly", "%[1]s was started with --role host, so it can't become a server",
@@ -23,7 +17,6 @@ var (
 		"repeat the command when 'blixard node get %[1]s' shows it as Ready")
 	ServerAbsent   = define("ServerAbsent", "the server does not respond to the leader", "")
 	ServerReturned = define("ServerReturned", "the server responds again", "")
-	VoteEnding     = define("VoteEnding", "%[1]s was demoted, and votes until the other voters have a quorum without it", "")
 	VoteGained     = define("VoteGained", "the server votes; the number of voters is %[1]s", "")
 	VoteGivenUp    = define("VoteGivenUp", "the server no longer votes; the number of voters is %[1]s", "")
 	VoteOfAbsent   = define("VoteOfAbsent", "the server has been absent for %[1]s, so a standby server takes its vote", "")

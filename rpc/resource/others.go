@@ -26,7 +26,7 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 		out.Status.Drain = &blixardv1.NodeDrainStatus{StartTime: d.StartTime, MovedVms: d.Moved, Done: d.Done}
 	}
 	if cluster.IsServer(n) && view.Settings() != nil { // a host has no state
-		out.Status.VoteMessage = text.Sentence(view.Voting().Explain(n))
+		out.Status.VoteMessage = view.Voting().Explain(n)
 	}
 	h := n.Host
 	if h == nil {

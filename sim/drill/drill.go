@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check"
@@ -431,7 +430,7 @@ func drillDrain(w *env, r *rand.Rand) {
 		vm := n.VMs[move.Vm]
 		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
 		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
-		if first && !leaves && strings.HasSuffix(move.Message, text.Sentence(text.AwaitsStandIn.With())) {
+		if first && !leaves && strings.HasSuffix(move.Message, "the VM is the last healthy replica, so a temporary one starts first") {
 			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return check.HasStandIn(n, vm) })
 			break
 		}

@@ -14,7 +14,6 @@ import (
 var unpredicted = map[string]string{
 	"the simulator founds each cluster":  "Initialised NotInitialised",
 	"the answer is not stored":           "RequestIDReused",
-	"the checker access judges tickets":  "UseOutsideCluster UseNotNeeded TicketExpired TicketForOtherUse",
 	"the limit is too high for one seed": "StateFull TooManyTokens TooManyUsers NoFreeRange",
 }
 

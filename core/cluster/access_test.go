@@ -18,45 +18,46 @@ const (
 )
 
 // requestBy applies a command for the owner of a credential.
-func (d *driver) requestBy(c *logv1.Credential, cmd *logv1.Command) *logv1.Response {
-	cmd.Credential, cmd.Principal = c, d.Principal(c).Name
-	return d.sendRequest(cmd)
+func (s *scene) requestBy(c *logv1.Credential, op proto.Message) *logv1.Response {
+	cmd := commandOf(op)
+	cmd.Credential, cmd.Principal = c, s.Principal(c).Name
+	return s.request(cmd)
 }
 
-func (d *driver) newToken(by *logv1.Credential, op *logv1.CreateTokenOp) *logv1.Credential {
-	op.Hash, op.LifetimeMs = fmt.Sprint("hash", d.index), 3_600_000
-	if err := d.requestBy(by, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: op}}).Error; err != nil {
+func (s *scene) newToken(by *logv1.Credential, op *logv1.CreateTokenOp) *logv1.Credential {
+	op.Hash, op.LifetimeMs = fmt.Sprint("hash", s.index), 3_600_000
+	if err := s.requestBy(by, op).Error; err != nil {
 		panic(err)
 	}
 	return &logv1.Credential{Token: op.Hash}
 }
 
-func (d *driver) newUser(name string, role logv1.Role) *logv1.Credential {
-	c := d.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: name, Role: role})
-	c.Key = fmt.Sprint("key", d.index)
-	d.requestBy(c, &logv1.Command{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}})
+func (s *scene) newUser(name string, role logv1.Role) *logv1.Credential {
+	c := s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: name, Role: role})
+	c.Key = fmt.Sprint("key", s.index)
+	s.requestBy(c, &logv1.LoginOp{})
 	return &logv1.Credential{Key: c.Key}
 }
 
-func (d *driver) invitedNode(name string, role logv1.NodeRole) *logv1.Node {
-	c := d.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
-	c.Key = fmt.Sprint("key", d.index)
-	return d.requestBy(c, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: true, Host: true, Level: Level}}}).GetNode()
+func (s *scene) invitedNode(name string, role logv1.NodeRole) *logv1.Node {
+	c := s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
+	c.Key = fmt.Sprint("key", s.index)
+	return s.requestBy(c, &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: true, Host: true, Level: Level}).GetNode()
 }
 
 func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
-	d := newDriver()
-	host := d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key
+	s := singleNodeScene(t)
+	host := s.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	// A key may repeat the request that has admitted it.
 	for c, repeats := range map[*logv1.Credential]string{
 		{}: "", {Key: "x"}: "", {Token: "x"}: "", {LocalUser: "0"}: "", {Key: host, LocalUser: "0"}: "",
-		{Key: host}: "add_node", d.newUser("ann", logv1.Role_ROLE_VIEWER): "login",
+		{Key: host}: "add_node", s.newUser("ann", logv1.Role_ROLE_VIEWER): "login",
 	} {
 		for i := range ops.Len() {
 			cmd, name := &logv1.Command{Credential: c}, string(ops.Get(i).Name())
 			cmd.ProtoReflect().Mutable(ops.Get(i))
-			if err := d.AllowedCommand(cmd); (err == nil) != (name == repeats) {
+			if err := s.AllowedCommand(cmd); (err == nil) != (name == repeats) {
 				t.Errorf("%s by %v: %v", name, c, err)
 			}
 		}
@@ -64,10 +65,10 @@ func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
 }
 
 func TestOnlyAdminsReachTheHost(t *testing.T) {
-	d := newDriver()
-	editor := d.newUser("ann", logv1.Role_ROLE_EDITOR)
+	s := singleNodeScene(t)
+	editor := s.newUser("ann", logv1.Role_ROLE_EDITOR)
 	program := &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sh"}}}}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "shell", Spec: program}}})
+	s.request(&logv1.CreateVMOp{Name: "shell", Spec: program})
 	commands := []*logv1.Command{
 		{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "shell", Merge: true, Fields: []string{"process.env"}}}},
 		{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "shell"}}},
@@ -83,23 +84,23 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 			&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Merge: true, Spec: spec}}})
 	}
 	for _, cmd := range commands {
-		if err := d.requestBy(editor, cmd).Error; err.GetCode() != denied {
+		if err := s.requestBy(editor, cmd).Error; err.GetCode() != denied {
 			t.Errorf("%v: %v", cmd, err)
 		}
 	}
 	image := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}
-	if err := d.AllowedCommand(&logv1.Command{Credential: editor, Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: image}}}); err != nil {
+	if err := s.AllowedCommand(&logv1.Command{Credential: editor, Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: image}}}); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestEditorGivesUpTheDataOfOrdinaryVMs(t *testing.T) {
-	d := newDriver()
+	s := singleNodeScene(t)
 	for _, cmd := range []*logv1.Command{
 		{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}},
 		{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web", NewDisks: []string{"data"}}}},
 	} {
-		if right := access.RightFor(d, cmd); right != access.Edit {
+		if right := access.RightFor(s, cmd); right != access.Edit {
 			t.Errorf("%v requires %s", cmd, right)
 		}
 	}
@@ -112,12 +113,12 @@ func TestEventsOfTokensHaveNameAndRole(t *testing.T) {
 		"an invitation for a node, with the role auto":        {Kind: logv1.TokenKind_TOKEN_KIND_NODE},
 		"an invitation for a node, with the role host":        {Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST},
 	} {
-		d := newDriver()
-		d.newToken(nil, op)
-		id := d.Revision()
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: id}}})
+		s := singleNodeScene(t)
+		s.newToken(nil, op)
+		id := s.Revision()
+		s.request(&logv1.DeleteTokenOp{Id: id})
 		var got []string
-		d.Events(id-1, func(e *logv1.Event) bool {
+		s.Events(id-1, func(e *logv1.Event) bool {
 			got = append(got, e.Type, text.Sentence(e.Message))
 			return true
 		})
@@ -128,70 +129,70 @@ func TestEventsOfTokensHaveNameAndRole(t *testing.T) {
 }
 
 func TestInvitationsDecideWhoIsAServer(t *testing.T) {
-	d := newDriver()
+	s := singleNodeScene(t)
 	const auto, server, host = logv1.NodeRole_NODE_ROLE_UNSPECIFIED, logv1.NodeRole_NODE_ROLE_SERVER, logv1.NodeRole_NODE_ROLE_HOST
 	var servers []bool
 	for i, role := range []logv1.NodeRole{host, auto, auto, auto, server} {
-		servers = append(servers, IsServer(d.invitedNode(fmt.Sprint("m", i), role)))
+		servers = append(servers, IsServer(s.invitedNode(fmt.Sprint("m", i), role)))
 	}
 	if !slices.Equal(servers, []bool{false, true, true, false, true}) {
 		t.Errorf("servers: %v", servers)
 	}
-	h := d.NodeByName("m0")
-	for _, id := range []uint64{h.Id, d.NodeByName("m1").Id} {
-		if d.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: h.Key}, Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: id, Node: &logv1.AddNodeOp{Server: true}}}}) == nil {
+	h := s.NodeByName("m0")
+	for _, id := range []uint64{h.Id, s.NodeByName("m1").Id} {
+		if s.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: h.Key}, Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: id, Node: &logv1.AddNodeOp{Server: true}}}}) == nil {
 			t.Errorf("a host rejoins as the server %d", id)
 		}
 	}
 }
 
 func TestNamesakeInheritsNoLocalRole(t *testing.T) {
-	d := newDriver()
-	old := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: "local/h", Role: logv1.Role_ROLE_ADMIN}}})
-	if err := d.Allowed(old, access.Administer); err != nil {
+	s := singleNodeScene(t)
+	old := &logv1.Credential{Key: s.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
+	s.request(&logv1.SetRoleOp{Name: "local/h", Role: logv1.Role_ROLE_ADMIN})
+	if err := s.Allowed(old, access.Administer); err != nil {
 		t.Fatal(err)
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "h", Lost: true}}})
-	next := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
-	if was, is := d.Allowed(old, access.View), d.Allowed(next, access.Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
+	s.request(&logv1.RemoveNodeOp{Name: "h", Lost: true})
+	next := &logv1.Credential{Key: s.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
+	if was, is := s.Allowed(old, access.View), s.Allowed(next, access.Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
 		t.Errorf("the old node: %v; the new one: %v", was, is)
 	}
 }
 
 func TestDemotedAdminLosesTokensAndOldKey(t *testing.T) {
-	d := newDriver()
-	lost := []*logv1.Credential{d.newUser("ann", logv1.Role_ROLE_ADMIN)}
+	s := singleNodeScene(t)
+	lost := []*logv1.Credential{s.newUser("ann", logv1.Role_ROLE_ADMIN)}
 	for i, name := range []string{"first", "second"} {
-		lost = append(lost, d.newToken(lost[i], &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_API, Name: name, Role: logv1.Role_ROLE_ADMIN}))
+		lost = append(lost, s.newToken(lost[i], &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_API, Name: name, Role: logv1.Role_ROLE_ADMIN}))
 	}
-	d.newUser("ann", logv1.Role_ROLE_VIEWER)
+	s.newUser("ann", logv1.Role_ROLE_VIEWER)
 	for _, c := range lost {
-		if err := d.Allowed(c, access.View); err.GetCode() != unauthenticated {
+		if err := s.Allowed(c, access.View); err.GetCode() != unauthenticated {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
 }
 
 func TestSessionBelongsToItsCreator(t *testing.T) {
-	d := newDriver()
-	ann, bob := d.newUser("ann", logv1.Role_ROLE_EDITOR), d.newUser("bob", logv1.Role_ROLE_EDITOR)
-	id := d.requestBy(ann, &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{}}}).GetSession().GetId()
+	s := singleNodeScene(t)
+	ann, bob := s.newUser("ann", logv1.Role_ROLE_EDITOR), s.newUser("bob", logv1.Role_ROLE_EDITOR)
+	id := s.requestBy(ann, &logv1.SessionOp{}).GetSession().GetId()
 	for _, c := range []*logv1.Credential{bob, ann} {
-		if err := d.requestBy(c, &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: true}}}).Error; (err == nil) != (c == ann) {
+		if err := s.requestBy(c, &logv1.SessionOp{Id: id, End: true}).Error; (err == nil) != (c == ann) {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
 }
 
 func TestEachCredentialHasItsNameAndRights(t *testing.T) {
-	f := newFixture(t)
-	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key, f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER).Key
-	f.accept(&logv1.SetRoleOp{Name: "local/ant", Role: logv1.Role_ROLE_OPERATOR})
-	f.accept(&logv1.SetRoleOp{Name: "local/ant/7", Role: roleNone})
-	ann := f.newUser("ann", roleAdmin).Key
-	api, forUser, forNode := f.addToken("", apiToken, "ci").Hash, f.addToken("", userToken, "bob").Hash, f.addToken("", nodeToken, "").Hash
-	f.accept(&logv1.CreateTokenOp{Kind: nodeToken, LifetimeMs: 60_000}) // an empty hash matches no credential
+	s := newScene(t)
+	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key, s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER).Key
+	s.accept(&logv1.SetRoleOp{Name: "local/ant", Role: logv1.Role_ROLE_OPERATOR})
+	s.accept(&logv1.SetRoleOp{Name: "local/ant/7", Role: roleNone})
+	ann := s.newUser("ann", roleAdmin).Key
+	api, forUser, forNode := s.addToken("", apiToken, "ci").Hash, s.addToken("", userToken, "bob").Hash, s.addToken("", nodeToken, "").Hash
+	s.accept(&logv1.CreateTokenOp{Kind: nodeToken, LifetimeMs: 60_000}) // an empty hash matches no credential
 	const editor, admin = "known view operate edit exec", "known view operate edit exec reach-host administer"
 	for c, want := range map[*logv1.Credential]string{
 		nil:                            ":",
@@ -211,9 +212,9 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 		{Key: host, LocalUser: "7"}:    "local/ant/7: known",
 		{Key: host, LocalUser: "root"}: ":",
 	} {
-		got := f.Principal(c).Name + ":"
+		got := s.Principal(c).Name + ":"
 		for _, right := range []access.Right{access.Known, access.View, access.Operate, access.Edit, access.Exec, access.ReachHost, access.Administer, access.AsNode, access.AsServer, access.Join, access.Login} {
-			if f.Allowed(c, right) == nil {
+			if s.Allowed(c, right) == nil {
 				got += " " + string(right)
 			}
 		}
@@ -222,16 +223,16 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 		}
 	}
 	ci := &logv1.Credential{Token: api}
-	wantProto(t, f.Allowed(ci, access.ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
-	wantProto(t, f.Allowed(ci, access.AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
-	wantProto(t, f.Allowed(&logv1.Credential{Key: "new"}, access.View), text.Error(unauthenticated, "", text.CallerUnknown))
-	for _, err := range []*logv1.Error{f.Allowed(ci, access.Join), f.Allowed(ci, access.Login), f.Allowed(&logv1.Credential{Token: forUser}, access.View)} {
+	wantProto(t, s.Allowed(ci, access.ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
+	wantProto(t, s.Allowed(ci, access.AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
+	wantProto(t, s.Allowed(&logv1.Credential{Key: "new"}, access.View), text.Error(unauthenticated, "", text.CallerUnknown))
+	for _, err := range []*logv1.Error{s.Allowed(ci, access.Join), s.Allowed(ci, access.Login), s.Allowed(&logv1.Credential{Token: forUser}, access.View)} {
 		wantProto(t, err, text.Error(unauthenticated, "", text.TokenInvalid))
 	}
 }
 
 func TestEachOperationRequiresItsRight(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	share := specWithShares(&logv1.Share{Tag: "srv", Source: "/srv"})
 	s.runVM("shares", imageSpec())
 	s.takeSnapshot("before", "shares")
@@ -262,13 +263,13 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 }
 
 func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
-	f := newFixture(t)
-	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
-	f.index += RestoreGap
-	f.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	s := newScene(t)
+	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	s.index += RestoreGap
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
 	rejoin := func(key string, id uint64, asServer bool) *logv1.Error {
 		op := &logv1.ReadmitOp{NodeId: id, Generation: 7, Node: &logv1.AddNodeOp{Server: asServer, Host: true}}
-		return f.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: key}, Op: commandOf(op).Op})
+		return s.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: key}, Op: commandOf(op).Op})
 	}
 	wantEqual(t, rejoin(host.Key, host.Id, false), nil)
 	wantEqual(t, rejoin(server.Key, server.Id, true), nil)
@@ -277,21 +278,21 @@ func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
 }
 
 func TestOnlyAnAdminUsesTheSessionOfAnotherUser(t *testing.T) {
-	f := newFixture(t)
-	cmd := pauseCmd("web", true, f.accept(&logv1.SessionOp{}).GetSession().Id)
+	s := newScene(t)
+	cmd := pauseCmd("web", true, s.accept(&logv1.SessionOp{}).GetSession().Id)
 	for _, role := range []logv1.Role{roleEditor, roleAdmin} {
-		cmd.Credential, cmd.Principal = f.newUser("bob", role), "bob"
-		wantEqual(t, f.AllowedCommand(cmd) == nil, role == roleAdmin)
+		cmd.Credential, cmd.Principal = s.newUser("bob", role), "bob"
+		wantEqual(t, s.AllowedCommand(cmd) == nil, role == roleAdmin)
 	}
 }
 
 func TestLostNodeLosesItsRightsBeforeItsRecord(t *testing.T) {
-	f := newFixture(t)
-	n := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
-	f.bootHost(n.Id)
-	f.accept(createCmd("web", imageSpec()))
-	f.fenceHost(n.Id, false)
-	f.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
-	wantFields(t, f.Node(n.Id), fields{"Lost": true})
-	wantEqual(t, f.Member(n.Key), nil)
+	s := newScene(t)
+	n := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
+	s.bootHost(n.Name)
+	s.accept(createCmd("web", imageSpec()))
+	s.fence(n.Name, epochFenced)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	wantFields(t, s.Node(n.Id), fields{"Lost": true})
+	wantEqual(t, s.Member(n.Key), nil)
 }

@@ -8,132 +8,132 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (b snapshotBench) startUpload(change func(*logv1.AddSnapshotOp)) *logv1.Response {
-	op := &logv1.AddSnapshotOp{Name: "s", Vm: "web", Spec: clone(b.VM("web").Spec), Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}
+func (s *scene) startUpload(change func(*logv1.AddSnapshotOp)) *logv1.Response {
+	op := &logv1.AddSnapshotOp{Name: "s", Vm: "web", Spec: clone(s.VM("web").Spec), Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}
 	change(op)
-	return b.sendRequest(&logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}})
+	return s.request(op)
 }
 
-func (b snapshotBench) finishUpload(p *logv1.VMSnapshot) *logv1.Response {
-	return b.sendRequest(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{
-		Name: p.Name, Uid: p.Uid, Image: &logv1.SnapshotImage{SizeBytes: 60<<20 - 1, Version: "7"}}}})
+func (s *scene) finishUpload(p *logv1.VMSnapshot) *logv1.Response {
+	return s.request(&logv1.SnapshotAddedOp{
+		Name: p.Name, Uid: p.Uid, Image: &logv1.SnapshotImage{SizeBytes: 60<<20 - 1, Version: "7"}})
 }
 
 // An uploaded snapshot has reserved space and is on the keep list from the start. The snapshot
 // becomes ready after the upload, and can only be cloned.
 func TestUploadedSnapshotCanBeCloned(t *testing.T) {
-	b := newSnapshotBench(t)
-	before, revision := b.allocatedDisk(), b.Node(1).Host.SnapshotRevision
-	r := b.startUpload(func(*logv1.AddSnapshotOp) {})
+	s := snapshotScene(t)
+	before, revision := s.diskOf("n1"), s.Node(1).Host.SnapshotRevision
+	r := s.startUpload(func(*logv1.AddSnapshotOp) {})
 	if r.Error != nil {
 		t.Fatal(r.Error)
 	}
 	p := r.GetSnapshot()
-	if p.State != snapCreating || p.VmUid != "" || b.allocatedDisk() != before+166 || b.Node(1).Host.SnapshotRevision <= revision || b.KeptSnapshots(1)[0] != p.Uid {
-		t.Fatal(p, b.allocatedDisk()-before, b.KeptSnapshots(1))
+	if p.State != snapCreating || p.VmUid != "" || s.diskOf("n1") != before+166 || s.Node(1).Host.SnapshotRevision <= revision || s.KeptSnapshots(1)[0] != p.Uid {
+		t.Fatal(p, s.diskOf("n1")-before, s.KeptSnapshots(1))
 	}
 	// The cluster's VM with the same name is unrelated, and gets no order.
-	if o := b.snapshotOrders(b.VM("web")); len(o) != 0 {
+	if o := s.snapshotOrders(s.VM("web")); len(o) != 0 {
 		t.Fatal(o)
 	}
-	b.reportSnapshots([]*logv1.SnapshotResult{{Uid: p.Uid, Message: "no"}})
-	b.reportKept(b.Node(1).Host.SnapshotRevision, p.Uid) // the host does not have the files yet
-	if now := b.Snapshot("s"); now.State != snapCreating {
+	s.reportSnapshots([]*logv1.SnapshotResult{{Uid: p.Uid, Message: "no"}})
+	s.reportKept(s.Node(1).Host.SnapshotRevision, p.Uid) // the host does not have the files yet
+	if now := s.Snapshot("s"); now.State != snapCreating {
 		t.Fatal(now)
 	}
 	other := clone(p)
 	other.Uid = "1-7"
-	if r := b.finishUpload(other); r.Error == nil {
+	if r := s.finishUpload(other); r.Error == nil {
 		t.Fatal("another one is ready")
 	}
-	if r := b.finishUpload(p); r.Error != nil {
+	if r := s.finishUpload(p); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if now := b.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || b.allocatedDisk() != before+60 {
-		t.Fatal(now, b.allocatedDisk()-before)
+	if now := s.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || s.diskOf("n1") != before+60 {
+		t.Fatal(now, s.diskOf("n1")-before)
 	}
-	if r := b.finishUpload(p); r.Error == nil {
+	if r := s.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready twice")
 	}
-	if r := b.sendRequest(b.revertCmd("s")); r.Error == nil || !strings.Contains(r.Error.Advice, "vm clone s") {
+	if r := s.request(&logv1.RestoreSnapshotOp{Name: "s"}); r.Error == nil || !strings.Contains(r.Error.Advice, "vm clone s") {
 		t.Fatal(r.Error)
 	}
-	b.mustAccept(&logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "clone", Memory: true}}})
-	if vm := b.VM("clone"); vm.GetRestore().GetUid() != p.Uid || vm.Placement.GetNodeId() != 1 {
+	s.accept(&logv1.CloneSnapshotOp{Name: "s", Vm: "clone", Memory: true})
+	if vm := s.VM("clone"); vm.GetRestore().GetUid() != p.Uid || vm.Placement.GetNodeId() != 1 {
 		t.Fatal(vm)
 	}
 }
 
 // An aborted upload leaves nothing behind, even if its completion arrives later.
 func TestAbortedUploadLeavesNothing(t *testing.T) {
-	b := newSnapshotBench(t)
-	before := b.allocatedDisk()
-	p := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	b.mustAccept(b.deleteCmd("s"))
-	if r := b.finishUpload(p); r.Error == nil {
+	s := snapshotScene(t)
+	before := s.diskOf("n1")
+	p := s.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
+	if r := s.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready")
 	}
-	b.reportKept(b.Node(1).Host.SnapshotRevision)
-	if b.Snapshot("s") != nil || b.allocatedDisk() != before || len(b.KeptSnapshots(1)) != 0 {
-		t.Fatal(b.Snapshot("s"), b.allocatedDisk()-before)
+	s.reportKept(s.Node(1).Host.SnapshotRevision)
+	if s.Snapshot("s") != nil || s.diskOf("n1") != before || len(s.KeptSnapshots(1)) != 0 {
+		t.Fatal(s.Snapshot("s"), s.diskOf("n1")-before)
 	}
 }
 
 // Aborting an upload deletes neither a ready snapshot nor a later one with the same name.
 // UploadTarget shows a retry how to continue.
 func TestAbortDeletesOnlyItsOwnUpload(t *testing.T) {
-	b := newSnapshotBench(t)
+	s := snapshotScene(t)
 	giveUp := func(uid string) *logv1.Response {
-		return b.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: "s", Uid: uid}}})
+		return s.request(&logv1.DeleteSnapshotOp{Name: "s", Uid: uid})
 	}
-	first := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	if to, ready := b.UploadTarget(first); to.GetId() != first.NodeId || ready != nil {
+	first := s.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	if to, ready := s.UploadTarget(first); to.GetId() != first.NodeId || ready != nil {
 		t.Fatal(to, ready)
 	}
-	if r := giveUp(first.Uid); r.Error != nil || b.Snapshot("s").State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+	if r := giveUp(first.Uid); r.Error != nil || s.Snapshot("s").State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 		t.Fatal(r.Error)
 	}
-	b.reportKept(b.Node(1).Host.SnapshotRevision)
-	if to, ready := b.UploadTarget(first); to != nil || ready != nil {
+	s.reportKept(s.Node(1).Host.SnapshotRevision)
+	if to, ready := s.UploadTarget(first); to != nil || ready != nil {
 		t.Fatal(to, ready)
 	}
-	second := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	if to, ready := b.UploadTarget(first); to != nil || ready != nil {
+	second := s.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	if to, ready := s.UploadTarget(first); to != nil || ready != nil {
 		t.Fatal(to, ready)
 	}
-	if r := giveUp(first.Uid); r.Error.GetCode() != logv1.ErrorCode_ERROR_CODE_NOT_FOUND || b.Snapshot("s").State != snapCreating {
+	if r := giveUp(first.Uid); r.Error.GetCode() != logv1.ErrorCode_ERROR_CODE_NOT_FOUND || s.Snapshot("s").State != snapCreating {
 		t.Fatal("another one is given up")
 	}
-	if r := b.finishUpload(second); r.Error != nil {
+	if r := s.finishUpload(second); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if r := giveUp(second.Uid); r.Error != nil || r.GetSnapshot().State != snapReady || b.Snapshot("s").State != snapReady {
+	if r := giveUp(second.Uid); r.Error != nil || r.GetSnapshot().State != snapReady || s.Snapshot("s").State != snapReady {
 		t.Fatal("what is ready is given up", r)
 	}
-	if to, ready := b.UploadTarget(second); to != nil || ready.GetState() != snapReady {
+	if to, ready := s.UploadTarget(second); to != nil || ready.GetState() != snapReady {
 		t.Fatal(to, ready)
 	}
 }
 
 func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
-	b := newSnapshotBench(t)
-	before := b.allocatedDisk()
+	s := snapshotScene(t)
+	before := s.diskOf("n1")
 	for word, change := range map[string]func(*logv1.AddSnapshotOp){
 		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
-		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", b.Node(1).Name },
+		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", s.Node(1).Name },
 		"no node":                              func(op *logv1.AddSnapshotOp) { op.Host = "nobody" },
 		"the VM uses volumes":                  func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*logv1.VolumeMount{{Volume: "v"}} },
 		"has enough disk space":                func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Disks[0].SizeMib = 1 << 25 },
 		"MiB of free disk space": func(op *logv1.AddSnapshotOp) {
-			op.Spec.GetImage().Disks[0].SizeMib, op.Host = 1<<25, b.Node(1).Name
+			op.Spec.GetImage().Disks[0].SizeMib, op.Host = 1<<25, s.Node(1).Name
 		},
 		"does not have the file": func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Kernel.Digest = strings.Repeat("b", 64) },
 	} {
-		if r := b.startUpload(change); r.Error == nil || !strings.Contains(r.Error.Message, word) {
+		if r := s.startUpload(change); r.Error == nil || !strings.Contains(r.Error.Message, word) {
 			t.Errorf("%q: %v", word, r.Error)
 		}
 	}
-	if b.allocatedDisk() != before || b.Snapshot("s") != nil {
+	if s.diskOf("n1") != before || s.Snapshot("s") != nil {
 		t.Error("something is left")
 	}
 }
@@ -144,14 +144,14 @@ func uploadOp(name, host string, spec *logv1.VMSpec) *logv1.AddSnapshotOp {
 
 func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
 	for size, mib := range map[uint64]int{70 << 20: 70, 70<<20 + 1: 71, 500 << 20: 130} {
-		s := newSite(t)
+		s := equippedScene(t)
 		p := s.accept(uploadOp("snap", "bee", snapshotSpec())).GetSnapshot()
 		wantProto(t, p, &logv1.VMSnapshot{
-			Name: "snap", Uid: s.newUID(), Vm: "web", Spec: s.withDefaults(snapshotSpec()), NodeId: s.bee, Node: "bee", State: snapCreating,
+			Name: "snap", Uid: s.newUID(), Vm: "web", Spec: s.withDefaults(snapshotSpec()), NodeId: s.id("bee"), Node: "bee", State: snapCreating,
 			Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotOrdered", "", "bee", text.SnapshotUploading.With("snap", "web")})
-		s.wantKeepList(s.bee, p.Uid)
+		s.wantKeepList("bee", p.Uid)
 		image := &logv1.SnapshotImage{SizeBytes: size}
 		wantFields(t, s.accept(&logv1.SnapshotAddedOp{Name: "snap", Uid: p.Uid, Image: image}).GetSnapshot(), fields{"State": snapReady, "DiskMib": mib, "Image": image})
 		s.wantEvents(event{"SnapshotTaken", "", "bee", text.SnapshotUploaded.With("snap", mib)})
@@ -163,7 +163,7 @@ func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
 }
 
 func TestUploadRefusals(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	ordered, upload := s.orderSnapshot("ordered", "web"), s.accept(uploadOp("upload", "", imageSpec())).GetSnapshot()
 	s.refuseInvalid(uploadOp("-", "", imageSpec()), "name")
@@ -186,8 +186,8 @@ func TestUploadRefusals(t *testing.T) {
 
 func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 	for _, host := range []string{"", "bee"} {
-		s := newSite(t)
-		s.changeFacts(s.ant, func(f *logv1.HostFacts) { f.Hypervisors[1].Version = "" })
+		s := equippedScene(t)
+		s.changeFacts("ant", fields{"Hypervisors.1.Version": ""})
 		for _, version := range []string{"", "0.1"} { // an unknown version, and that of another hypervisor
 			op := uploadOp("snap", "", imageSpec())
 			op.Version = version
@@ -199,24 +199,24 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 		spec.Networks = []*logv1.Interface{defaultInterface(8080)}
 		s.runVM("web", onHost("bee", clone(spec))) // a clone does not need the port
 		op := uploadOp("snap", host, spec)
-		if s.setFreeDisk(s.bee, 182); host == "" {
+		if s.setFreeDisk("bee", 182); host == "" {
 			s.refuse(op, codePrecondition, text.NoRoomForUpload, "QEMU 8.2", 130)
 		} else {
 			s.refuse(op, codePrecondition, text.NotEnoughDisk, "bee", 182, 183)
 		}
-		s.setFreeDisk(s.bee, 183)
+		s.setFreeDisk("bee", 183)
 		wantFields(t, s.accept(op).GetSnapshot(), fields{"Node": "bee", "Spec": s.withDefaults(spec)})
 	}
 }
 
 func TestUploadNeedsAHostOnWhichItsHypervisorWorks(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	op := uploadOp("snap", "", imageSpec())
 	op.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	for _, host := range []uint64{s.ant, s.bee} {
-		s.changeFacts(host, func(f *logv1.HostFacts) {
-			f.Kvm = &logv1.KVM{Usable: host == s.bee} // QEMU would also run without KVM
-			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: op.Hypervisor, Version: op.Version})
+	for _, host := range []uint64{s.id("ant"), s.id("bee")} {
+		s.changeFacts(s.nameOf(host), fields{
+			"Kvm.Usable":  host == s.id("bee"), // QEMU would also run without KVM
+			"Hypervisors": append(clone(s.Node(host).Host.Facts).Hypervisors, &logv1.HypervisorFact{Hypervisor: op.Hypervisor, Version: op.Version}),
 		})
 	}
 	wantEqual(t, s.accept(op).GetSnapshot().Node, "bee")

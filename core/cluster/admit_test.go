@@ -14,27 +14,27 @@ var asStopped = fields{"Phase": vmStopped}
 
 func startOp(vm string) *logv1.PowerOp { return &logv1.PowerOp{Name: vm, Run: true} }
 
-func (s scene) stopVM(name string) {
+func (s *scene) stopVM(name string) {
 	s.t.Helper()
 	s.accept(&logv1.PowerOp{Name: name})
 	s.observe(name, asStopped)
 }
 
 // finishVM reports that a VM has exited with code 3, and then that its host has the order to stop.
-func (s scene) finishVM(name string) {
+func (s *scene) finishVM(name string) {
 	s.observe(name, fields{"Phase": vmFailed, "Reason": "Exited", "ExitCode": 3, "Finished": true})
 	s.observe(name, asStopped)
 }
 
-func (s scene) wantReserved(host string, vcpus, memoryMiB int) {
+func (s *scene) wantReserved(host string, vcpus, memoryMiB int) {
 	s.t.Helper()
 	s.wantNode(host, fields{"Host.Allocated.Vcpus": vcpus, "Host.Allocated.MemoryMib": memoryMiB})
 }
 
 // fillHost runs a VM on ant that leaves 192 MiB of memory.
-func (s scene) fillHost() { s.runVM("big", statelessSpec(onlyOn("ant"), fields{"MemoryMib": 8000})) }
+func (s *scene) fillHost() { s.runVM("big", statelessSpec(onlyOn("ant"), fields{"MemoryMib": 8000})) }
 
-func (s scene) refuseOnFullHost(op proto.Message) {
+func (s *scene) refuseOnFullHost(op proto.Message) {
 	s.t.Helper()
 	why := text.HostMemory.With(192, 300, "") + ", " + text.UsedBy.With(text.UsesMiB.With("big", 8000))
 	s.refuse(op, codePrecondition, text.StartDoesNotFit, "ant", "web", why)
@@ -105,10 +105,10 @@ func TestEachStartIsAdmitted(t *testing.T) {
 }
 
 func TestSnapshotRestoreIsAdmitted(t *testing.T) {
-	hosts := newSite(t)
-	s := scene{hosts.fixture}
+	s := equippedScene(t)
+	s.keepsWrittenSpecs = false
 	s.runVM("web", statelessSpec())
-	hosts.takeSnapshot("snap", "web")
+	s.takeSnapshot("snap", "web")
 	s.stopVM("web")
 	s.fillHost()
 	s.refuseOnFullHost(&logv1.RestoreSnapshotOp{Name: "snap"})
@@ -132,7 +132,7 @@ func TestStoppedVMReleasesPublishedPortsAndKeepsItsAddress(t *testing.T) {
 	s.accept(&logv1.CreateVMOp{Name: "idle", Spec: publishedSpec(tcpPort(8080)), Stopped: true})
 	s.refuseField(startOp("idle"), codePrecondition, field, text.PortIsPublished, "8080/tcp", "web")
 	s.stopVM("web")
-	wantList(t, site{fixture: s.fixture}.tableSince(s.index - 1).Endpoints[0].Interfaces[0].Ports)
+	wantList(t, s.tableSince(s.index - 1).Endpoints[0].Interfaces[0].Ports)
 	s.accept(startOp("idle"))
 	s.refuseField(startOp("web"), codePrecondition, field, text.PortIsPublished, "8080/tcp", "idle")
 	s.stopVM("idle")
@@ -142,7 +142,7 @@ func TestStoppedVMReleasesPublishedPortsAndKeepsItsAddress(t *testing.T) {
 
 func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.requestVolume("store", 30, "ant")
+	s.request(volumeOp("store", 30, "ant"))
 	s.runVM("db", specWithVolumes("store"))
 	s.stopVM("db")
 	s.runVM("job", specWithVolumes("store"))
@@ -162,7 +162,7 @@ func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 	s := newScene(t, "ant")
 	s.accept(settingsOp(fields{"DiskOvercommitMilli": 10_000}))
-	s.requestVolume("store", 200_000, "ant")
+	s.request(volumeOp("store", 200_000, "ant"))
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 20_000})
 	s.accept(settingsOp(fields{"DiskOvercommitMilli": 1000})) // only for later volumes
 	s.accept(&logv1.GrowVolumeOp{Name: "store", SizeMib: 300_001})
@@ -171,23 +171,23 @@ func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 }
 
 func TestStoppedContainerReservesNoDiskSpace(t *testing.T) {
-	hosts := newContainerSite(t)
-	s := scene{hosts.fixture}
+	s := containerScene(t)
+	s.keepsWrittenSpecs = false
 	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
 	s.runVM("app", spec)
 	s.stopVM("app")
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 0})
-	hosts.setFreeDisk(hosts.ant, 202)
+	s.setFreeDisk("ant", 202)
 	s.refuse(startOp("app"), codePrecondition, text.StartDoesNotFit, "ant", "app", text.HostDisk.With(202, 203, ""))
 	s.accept(updateCmd("app", edited(spec, fields{"MemoryMib": 400})))
-	hosts.setFreeDisk(hosts.ant, 203)
+	s.setFreeDisk("ant", 203)
 	s.accept(startOp("app"))
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 203})
 }
 
 func TestRestoreKeepsVolumeIfOneOfItsVMsIsFound(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 30, "ant")
+	old.request(volumeOp("store", 30, "ant"))
 	old.runVM("db", specWithVolumes("store"))
 	old.stopVM("db")
 	old.runVM("job", specWithVolumes("store"))

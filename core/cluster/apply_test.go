@@ -17,101 +17,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// driver applies commands to a state, and checks the invariants after each one.
-type driver struct {
-	*State
-	index, term uint64
-	now         uint64
-	wall        int64
-	requests    int
-	requestID   string // of the last request
-	// alive is for the instances that may be running: see placedInstances.
-	alive map[string]string
-	moves moves
-	qemu  bool // the hosts have QEMU
-	known invariants
-	// changes lists the changes of the last entry.
-	changes []Change
-}
-
-func newDriver() *driver {
-	d := &driver{State: New(), term: 1, alive: map[string]string{}}
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: fixtureSettings(),
-		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, Level: 1},
-	}}})
-	return d
-}
-
-func (d *driver) applyNext(cmd *logv1.Command) *logv1.Response {
-	d.index++
-	d.now += 1e9
-	cmd.LoggedTime, cmd.WallTime = d.now, d.wall
-	d.Changes()
-	d.rememberVMs()
-	logged := clone(cmd) // the state retains parts of it, and tests reuse their commands
-	resp := d.Apply(d.index, d.term, logged)
-	if !proto.Equal(logged, cmd) {
-		panic(fmt.Sprintf("entry %d was modified to %v", d.index, logged))
-	}
-	d.changes = d.Changes()
-	for _, c := range d.changes {
-		if r, ok := c.Record.(interface{ GetRevision() uint64 }); ok && r.GetRevision() != d.index {
-			panic(fmt.Sprintf("entry %d changes %q, whose revision stays %d", d.index, c.Key, r.GetRevision()))
-		}
-	}
-	d.checkInvariants(cmd, resp, d.changes)
-	return resp
-}
-
-func (d *driver) sendRequest(cmd *logv1.Command) *logv1.Response {
-	d.requests++
-	d.requestID = fmt.Sprintf("%d-%032d", d.Revision(), d.requests)
-	cmd.RequestId = d.requestID
-	return d.applyNext(cmd)
-}
-
-func defaultFacts() *logv1.HostFacts {
-	return &logv1.HostFacts{
-		Capacity:    &logv1.Resources{Vcpus: 2, MemoryMib: 2048, DiskMib: 1000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}},
-		HoldsForks:  true,
-	}
-}
-
-// hostFacts returns the facts that this cluster's hosts report.
-func (d *driver) hostFacts() *logv1.HostFacts {
-	f := defaultFacts()
-	if d.qemu {
-		f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
-	}
-	return f
-}
-
-func (d *driver) bootHost(node uint64) {
-	n := d.Node(node)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-		NodeId: node, BootId: "b", Epoch: n.Host.Epoch, Facts: d.hostFacts(),
-	}}})
-}
-
-func (d *driver) sendReport(node uint64, list ...*logv1.Observation) {
-	n := d.Node(node)
-	for i, o := range list {
-		o.Sequence = n.Host.Sequence + uint64(i) + 1
-	}
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-		NodeId: node, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Observations: list,
-	}}})
-}
-
-func observationOf(vm *logv1.VM, phase logv1.Phase) *logv1.Observation {
-	return &logv1.Observation{
-		Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Attempt: 1, Phase: phase,
-		Lease: vm.Placement.TargetLease, LeaseMs: vm.Placement.TargetLeaseMs, AssignmentRevision: vm.AssignmentRevision,
-	}
-}
-
 func createOp(name string, memory uint64, policy logv1.OnHostLoss) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
 		MemoryMib: memory, OnHostLoss: policy,
@@ -120,9 +25,9 @@ func createOp(name string, memory uint64, policy logv1.OnHostLoss) *logv1.Comman
 }
 
 // placedInstances maps each instance that may be running ("uid@incarnation") to "node/lease".
-func (d *driver) placedInstances() map[string]string {
+func (s *scene) placedInstances() map[string]string {
 	out := map[string]string{}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		for _, at := range sidesOf(vm) {
 			if p := at.p; p != nil {
 				out[fmt.Sprintf("%s@%d", vm.Uid, p.Incarnation.Index)] = fmt.Sprintf("%d/%v", p.NodeId, p.Lease)
@@ -139,17 +44,19 @@ func (d *driver) placedInstances() map[string]string {
 //   - the long fence, if it was leaving
 //   - the loss of its host, after its window
 //   - the fence of a host that is confirmed to be off
-func (d *driver) randomStep(t *rapid.T) {
-	before := d.placedInstances()
-	leaving := d.idx.LeavingVMs.Copy()
-	hosts := d.hostsByID()
+func (s *scene) randomStep(t *rapid.T) {
+	s.known.skipsSteps = true
+
+	before := s.placedInstances()
+	leaving := s.idx.LeavingVMs.Copy()
+	hosts := s.hostsByID()
 	node := rapid.SampledFrom(hosts).Draw(t, "node")
-	was, off, lost := d.Node(node).Host.EpochState, d.Node(node).Host.Off, d.Node(node).Lost
+	was, off, lost := s.Node(node).Host.EpochState, s.Node(node).Host.Off, s.Node(node).Lost
 	name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"}).Draw(t, "vm")
-	vm := d.VM(name)
+	vm := s.VM(name)
 	// Collect the standby and leaving placements.
 	target := map[string]bool{}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		if p := vm.GetPlacement(); p.GetLeaving() {
 			target[fmt.Sprintf("%s@%d", vm.Uid, p.Incarnation.Index)] = true
 		}
@@ -166,14 +73,14 @@ func (d *driver) randomStep(t *rapid.T) {
 		if rapid.Bool().Draw(t, "image") {
 			cmd.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: aKernel}}
 		}
-		d.sendRequest(cmd)
+		s.request(cmd)
 	case "migrate", "move", "cancel", "switch":
-		released = d.moveStep(t, kind, vm)
+		released = s.moveStep(t, kind, vm)
 	case "delete":
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
+		s.request(&logv1.DeleteVMOp{Name: name})
 		released = "gone" // allowed only on a host whose long window has passed
 	case "power":
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: rapid.Bool().Draw(t, "run"), Restart: false}}})
+		s.request(&logv1.PowerOp{Name: name, Run: rapid.Bool().Draw(t, "run"), Restart: false})
 	case "report", "removed":
 		if vm.GetPlacement() == nil {
 			return
@@ -186,11 +93,11 @@ func (d *driver) randomStep(t *rapid.T) {
 			o.AssignmentRevision--
 			released = ""
 		}
-		d.sendReport(vm.Placement.NodeId, o)
+		s.sendReport(s.nameOf(vm.Placement.NodeId), o)
 	case "confirm off":
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: d.Node(node).Name}}})
+		s.request(&logv1.ConfirmOffOp{Name: s.Node(node).Name})
 	case "fence", "stale fence", "long fence", "off fence":
-		op := &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: node, Epoch: d.Node(node).Host.Epoch, Term: d.term, Long: kind == "long fence", Off: kind == "off fence"}
+		op := &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: node, Epoch: s.Node(node).Host.Epoch, Term: s.term, Long: kind == "long fence", Off: kind == "off fence"}
 		switch {
 		case kind == "stale fence":
 			op.Term--
@@ -199,66 +106,67 @@ func (d *driver) randomStep(t *rapid.T) {
 		case off:
 			released = "off"
 		}
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+		s.apply(op)
 	case "boot":
-		if h := d.Node(node).Host; h.BootId != "b" && h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		if h := s.Node(node).Host; h.BootId != "b" && h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			released = "reboot" // a new incarnation of the same placement
 		}
-		d.bootHost(node)
+		s.bootHost(s.nameOf(node))
 	case "reboot":
-		if d.Node(node).Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		if s.Node(node).Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			released = "reboot"
 		}
-		n := d.Node(node)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-			NodeId: node, BootId: fmt.Sprint("b", d.index), Epoch: n.Host.Epoch, Facts: d.hostFacts(),
-		}}})
+		n := s.Node(node)
+		s.apply(&logv1.HostBootOp{
+			NodeId: node, BootId: fmt.Sprint("b", s.index), Epoch: n.Host.Epoch, Facts: defaultFacts(),
+		})
 	case "suspect":
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
-			NodeId: node, Epoch: d.Node(node).Host.Epoch, Suspect: rapid.Bool().Draw(t, "suspect"),
-		}}})
+		s.apply(&logv1.SuspectOp{
+			NodeId: node, Epoch: s.Node(node).Host.Epoch, Suspect: rapid.Bool().Draw(t, "suspect"),
+		})
 	case "cordon":
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{
-			Name: d.Node(node).Name, Cordoned: rapid.Bool().Draw(t, "cordoned"),
-		}}})
+		s.request(&logv1.CordonOp{
+			Name: s.Node(node).Name, Cordoned: rapid.Bool().Draw(t, "cordoned"),
+		})
 	case "drain":
 		parallel := uint32(rapid.IntRange(0, 3).Draw(t, "parallel"))
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
-			Name: d.Node(node).Name, Parallel: parallel, StopLocal: rapid.Bool().Draw(t, "local"),
-		}}})
+		s.request(&logv1.DrainOp{
+			Name: s.Node(node).Name, Parallel: parallel, StopLocal: rapid.Bool().Draw(t, "local"),
+		})
 	case "restore":
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: d.Node(node).Name}}})
+		s.request(&logv1.RestoreNodeOp{Name: s.Node(node).Name})
 	case "add":
 		if len(hosts) < 4 {
-			r := d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+			r := s.request(&logv1.AddNodeOp{
 				Name: strings.Repeat("h", 63), AnyName: true, Address: "a", Host: true, Level: 1,
-			}}})
-			if n := r.GetNode(); n == nil || d.NodeByName(n.Name) != n || vmspec.ValidateDNSLabel(n.Name) != nil {
+			})
+			if n := r.GetNode(); n == nil || s.NodeByName(n.Name) != n || vmspec.ValidateDNSLabel(n.Name) != nil {
 				t.Fatalf("a node that takes any name is admitted as %v: %v", n, r.Error)
 			}
 		}
 	case "remove node":
 		if node != FirstID {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: d.Node(node).Name}}})
+			s.request(&logv1.RemoveNodeOp{Name: s.Node(node).Name})
 		}
 	case "lose node":
-		if r := d.removeAsLost(d.Node(node).Name, rapid.Bool().Draw(t, "off")); r.GetError() == nil {
+		if r := s.request(&logv1.RemoveNodeOp{Name: s.Node(node).Name, Lost: true, Off: rapid.Bool().Draw(t, "off")}); r.GetError() == nil {
 			released = "lost"
 		}
 	case "retry":
-		if d.requests > 0 {
-			hash := d.Hash()
+		if s.requests > 0 {
+			hash := s.Hash()
 			cmd := createOp(name, 64, 1)
-			cmd.RequestId = d.requestID
+			cmd.Principal = "alice"
+			cmd.RequestId = s.requestID
 			cmd.PayloadHash = []byte("another")
-			if r := d.applyNext(cmd); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
+			if r := s.apply(cmd); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
 				t.Fatalf("a reused request id got %v (hash before %x)", r, hash)
 			}
 		}
 	}
-	d.checkDrainLimit(t, leaving.Keys())
-	d.checkRightToRun(t)
-	after := d.placedInstances()
+	s.checkDrainLimit(t, leaving.Keys())
+	s.checkRightToRun(t)
+	after := s.placedInstances()
 	for who, where := range before {
 		if _, still := after[who]; still {
 			continue
@@ -276,7 +184,7 @@ func (d *driver) randomStep(t *rapid.T) {
 				t.Fatalf("%s, which was %s, was released with the lost %d, which was %v", who, where, node, was)
 			}
 		case "fence":
-			if !short && !((lost || target[who]) && long && was == logv1.EpochState_EPOCH_STATE_FENCED) && d.VMByUID(who[:strings.IndexByte(who, '@')]) != nil {
+			if !short && !((lost || target[who]) && long && was == logv1.EpochState_EPOCH_STATE_FENCED) && s.VMByUID(who[:strings.IndexByte(who, '@')]) != nil {
 				t.Fatalf("a fence released %s, which was %s", who, where)
 			}
 		default:
@@ -286,41 +194,27 @@ func (d *driver) randomStep(t *rapid.T) {
 }
 
 // checkDrainLimit checks that no VM started to leave beyond its drain's parallel limit.
-func (d *driver) checkDrainLimit(t *rapid.T, before []string) {
+func (s *scene) checkDrainLimit(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
-	d.idx.LeavingVMs.Scan(func(k, name string) bool {
-		if !slices.Contains(before, k) && !record.IsMigratingOffline(d.VM(name)) {
-			fresh[d.VM(name).Placement.NodeId] = true
+	s.idx.LeavingVMs.Scan(func(k, name string) bool {
+		if !slices.Contains(before, k) && !record.IsMigratingOffline(s.VM(name)) {
+			fresh[s.VM(name).Placement.NodeId] = true
 		}
 		return true
 	})
 	for id := range fresh {
-		if n, bound := d.countLeaving(id), int(d.Node(id).Drain.GetParallel()); n > bound {
+		if n, bound := s.countLeaving(id), int(s.Node(id).Drain.GetParallel()); n > bound {
 			t.Fatalf("%d are leaving %d, of which %d may", n, id, bound)
 		}
 	}
 }
 
-func (d *driver) removeAsLost(name string, off bool) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: true, Off: off}}})
-}
-
-func (d *driver) hostsByID() (ids []uint64) {
-	d.Nodes(func(n *logv1.Node) bool {
-		if n.Host != nil {
-			ids = append(ids, n.Id)
-		}
-		return true
-	})
-	return ids
-}
-
 // checkAllocations compares each host's allocation with the sum of its placements, and with its
 // capacity.
-func (d *driver) checkAllocations(t *rapid.T) {
+func (s *scene) checkAllocations(t *rapid.T) {
 	type sums struct{ vcpus, memory, disk, n uint64 }
 	held := map[uint64]sums{}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		for _, at := range sidesOf(vm) {
 			p := at.p
 			if p == nil {
@@ -328,19 +222,19 @@ func (d *driver) checkAllocations(t *rapid.T) {
 			}
 			h := held[p.NodeId]
 			held[p.NodeId] = sums{h.vcpus + uint64(p.Vcpus), h.memory + p.MemoryMib, h.disk + p.DiskMib, h.n + 1}
-			if d.Node(p.NodeId) == nil {
+			if s.Node(p.NodeId) == nil {
 				t.Fatalf("%s is placed on a node that is gone", vm.Name)
 			}
 		}
 		return true
 	})
-	d.Nodes(func(n *logv1.Node) bool {
+	s.Nodes(func(n *logv1.Node) bool {
 		a := n.GetHost().GetAllocated()
 		got := sums{uint64(a.GetVcpus()), a.GetMemoryMib(), a.GetDiskMib(), uint64(n.GetHost().GetInstances())}
 		if got != held[n.Id] {
 			t.Fatalf("%s: the ledger says %v, the VMs %v", n.Name, got, held[n.Id])
 		}
-		if c := n.GetHost().GetFacts().GetCapacity(); got.memory > c.GetMemoryMib() || got.vcpus*1000 > uint64(c.GetVcpus())*d.vcpuOvercommit() {
+		if c := n.GetHost().GetFacts().GetCapacity(); got.memory > c.GetMemoryMib() || got.vcpus*1000 > uint64(c.GetVcpus())*s.vcpuOvercommit() {
 			t.Fatalf("%s holds %v of %v", n.Name, got, c)
 		}
 		return true
@@ -348,9 +242,9 @@ func (d *driver) checkAllocations(t *rapid.T) {
 }
 
 // checkReload loads a state from the records, and compares its hash and indexes with the original's.
-func (d *driver) checkReload(t *rapid.T) {
+func (s *scene) checkReload(t *rapid.T) {
 	fresh, err := Load(func(yield func(k, v []byte) bool) {
-		for _, r := range d.Encode().Records {
+		for _, r := range s.Encode().Records {
 			if !yield(r.Key, r.Value) {
 				return
 			}
@@ -359,50 +253,49 @@ func (d *driver) checkReload(t *rapid.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fresh.Hash() != d.Hash() || fresh.hostCount != d.hostCount || fresh.eventBytes != d.eventBytes || !slices.Equal(fresh.idx.DrainedNodes.Keys(), d.idx.DrainedNodes.Keys()) {
-		t.Fatalf("rebuilt: hash %x, %d hosts, %d bytes of events; was %x, %d, %d", fresh.Hash(), fresh.hostCount, fresh.eventBytes, d.Hash(), d.hostCount, d.eventBytes)
+	if fresh.Hash() != s.Hash() || fresh.hostCount != s.hostCount || fresh.eventBytes != s.eventBytes || !slices.Equal(fresh.idx.DrainedNodes.Keys(), s.idx.DrainedNodes.Keys()) {
+		t.Fatalf("rebuilt: hash %x, %d hosts, %d bytes of events; was %x, %d, %d", fresh.Hash(), fresh.hostCount, fresh.eventBytes, s.Hash(), s.hostCount, s.eventBytes)
 	}
 	for name, pair := range map[string][2][]string{
-		"uids": {d.idx.VMByUID.Keys(), fresh.idx.VMByUID.Keys()}, "placed": {d.idx.PlacedVMs.Keys(), fresh.idx.PlacedVMs.Keys()},
-		"changes": {d.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {{d.hosts.String()}, {fresh.hosts.String()}}, "leaving": {d.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
-		"migrating": {d.idx.MigratingVMs.Keys(), fresh.idx.MigratingVMs.Keys()},
-		"pending":   {d.idx.PendingVMs.Keys(), fresh.idx.PendingVMs.Keys()}, "revised": {d.idx.ByRevision.Keys(), fresh.idx.ByRevision.Keys()}, "old": {d.idx.AnswersByAge.Keys(), fresh.idx.AnswersByAge.Keys()}, "names": {d.idx.NodeByName.Keys(), fresh.idx.NodeByName.Keys()},
-		"volumes": {d.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {d.idx.VolumeOrders.Keys(), fresh.idx.VolumeOrders.Keys()}, "copies": {d.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {d.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},
+		"uids": {s.idx.VMByUID.Keys(), fresh.idx.VMByUID.Keys()}, "placed": {s.idx.PlacedVMs.Keys(), fresh.idx.PlacedVMs.Keys()},
+		"changes": {s.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {{s.hosts.String()}, {fresh.hosts.String()}}, "leaving": {s.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
+		"migrating": {s.idx.MigratingVMs.Keys(), fresh.idx.MigratingVMs.Keys()},
+		"pending":   {s.idx.PendingVMs.Keys(), fresh.idx.PendingVMs.Keys()}, "revised": {s.idx.ByRevision.Keys(), fresh.idx.ByRevision.Keys()}, "old": {s.idx.AnswersByAge.Keys(), fresh.idx.AnswersByAge.Keys()}, "names": {s.idx.NodeByName.Keys(), fresh.idx.NodeByName.Keys()},
+		"volumes": {s.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {s.idx.VolumeOrders.Keys(), fresh.idx.VolumeOrders.Keys()}, "copies": {s.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {s.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},
 	} {
 		if !slices.Equal(pair[0], pair[1]) {
 			t.Fatalf("index %s: %q, rebuilt %q", name, pair[0], pair[1])
 		}
 	}
-	if !slices.Equal(d.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values()) {
-		t.Fatalf("who reads is %v, rebuilt %v", d.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values())
+	if !slices.Equal(s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values()) {
+		t.Fatalf("who reads is %v, rebuilt %v", s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values())
 	}
 }
 
 func TestRandomCommandsKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := newDriver()
-		d.qemu = true
-		d.bootHost(FirstID)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
+		s := singleNodeScene(t)
+		s.bootHost("n1")
+		s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 		if rapid.Bool().Draw(t, "two") {
-			d.moves.setUp(t, d)
+			s.moves.setUp(t, s)
 		}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			d.randomStep(t)
-			d.checkAllocations(t)
+			s.randomStep(t)
+			s.checkAllocations(t)
 		}
-		d.checkReload(t)
+		s.checkReload(t)
 	})
 }
 
 func TestStartClearsEndedPhase(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
-	d.sendReport(FirstID, observationOf(d.VM("a"), logv1.Phase_PHASE_FAILED))
-	generation := d.VM("a").RunGeneration
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
+	s.sendReport("n1", observationOf(s.VM("a"), logv1.Phase_PHASE_FAILED))
+	generation := s.VM("a").RunGeneration
 	start := func() *logv1.VM {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: true}}}).GetVm()
+		return s.request(&logv1.PowerOp{Name: "a", Run: true}).GetVm()
 	}
 	if vm := start(); vm.Status.Phase != logv1.Phase_PHASE_PENDING || vm.RunGeneration != generation+1 {
 		t.Fatalf("%v", vm)
@@ -413,30 +306,31 @@ func TestStartClearsEndedPhase(t *testing.T) {
 }
 
 func TestFrozenStateDoesNotChange(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
-	f := d.Freeze()
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
+	f := s.Freeze()
 	hash, vm := f.Hash(), proto.Clone(f.VM("a"))
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	d.sendRequest(createOp("b", 64, 1))
-	if f.Hash() != hash || !proto.Equal(f.VM("a"), vm) || f.VM("b") != nil || f.Revision() == d.Revision() {
+	s.request(&logv1.DeleteVMOp{Name: "a"})
+	s.request(createOp("b", 64, 1))
+	if f.Hash() != hash || !proto.Equal(f.VM("a"), vm) || f.VM("b") != nil || f.Revision() == s.Revision() {
 		t.Fatal("a frozen state has changed")
 	}
 }
 
 func TestRetryGetsFirstAnswer(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	first := d.sendRequest(createOp("a", 64, 1))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	first := s.request(createOp("a", 64, 1))
 	again := createOp("a", 64, 1)
-	again.RequestId = d.requestID
-	if second := d.applyNext(again); !proto.Equal(first, second) {
+	again.Principal = "alice"
+	again.RequestId = s.requestID
+	if second := s.apply(again); !proto.Equal(first, second) {
 		t.Fatalf("first %v, then %v", first, second)
 	}
 	other := createOp("a", 64, 1)
 	other.Principal, other.RequestId = "somebody else", again.RequestId
-	if r := d.applyNext(other); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
+	if r := s.apply(other); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
 		t.Fatalf("another principal's request with the same id got %v", r)
 	}
 }
@@ -444,55 +338,55 @@ func TestRetryGetsFirstAnswer(t *testing.T) {
 // A single-host cluster uses no leases. With a second host, a lease tightens only after the first
 // host's acknowledgement.
 func TestLeaseTightensByAcknowledgement(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
-	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
+	if l := s.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatal(l)
 	}
-	stale := observationOf(d.VM("a"), 4)
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
-	p := d.VM("a").Placement
+	stale := observationOf(s.VM("a"), 4)
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1})
+	p := s.VM("a").Placement
 	if p.Lease != logv1.LeaseClass_LEASE_CLASS_NONE || p.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		t.Fatalf("tightened without asking: %v", p)
 	}
 	stale.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
-	d.sendReport(FirstID, stale)
-	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
+	s.sendReport("n1", stale)
+	if l := s.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatalf("an acknowledgement of an older assignment counted: %v", l)
 	}
-	d.sendReport(FirstID, observationOf(d.VM("a"), 4))
-	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_SHORT {
+	s.sendReport("n1", observationOf(s.VM("a"), 4))
+	if l := s.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		t.Fatalf("not tightened: %v", l)
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}})
-	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
+	s.request(&logv1.RemoveNodeOp{Name: "n2"})
+	if l := s.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatalf("loosening did not count at once: %v", l)
 	}
 }
 
 func TestAssignmentDeltasEqualFullList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := newDriver()
-		d.bootHost(FirstID)
+		s := singleNodeScene(t)
+		s.bootHost("n1")
 		known := map[string]*logv1.Assignment{}
 		var at uint64
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
-			d.randomStep(t)
+			s.randomStep(t)
 			if rapid.Bool().Draw(t, "skip") {
 				continue
 			}
-			to, list := d.Assignments(FirstID, at)
+			to, list := s.Assignments(FirstID, at)
 			for _, a := range list {
 				known[a.Uid] = a
 			}
 			at = to
 		}
-		to, list := d.Assignments(FirstID, at)
+		to, list := s.Assignments(FirstID, at)
 		for _, a := range list {
 			known[a.Uid] = a
 		}
-		all, full := d.Assignments(FirstID, 0)
+		all, full := s.Assignments(FirstID, 0)
 		if all != to {
 			t.Fatalf("delta ends at %d, full at %d", to, all)
 		}
@@ -507,22 +401,22 @@ func TestAssignmentDeltasEqualFullList(t *testing.T) {
 func BenchmarkPlace(b *testing.B) {
 	for _, hosts := range []int{100, 1000} {
 		b.Run(fmt.Sprint(hosts, "-hosts"), func(b *testing.B) {
-			d := newDriver()
-			d.bootHost(FirstID)
+			s := singleNodeScene(b)
+			s.bootHost("n1")
 			for i := range hosts - 1 {
-				r := d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, Level: 1}}})
+				r := s.request(&logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, Level: 1})
 				f := defaultFacts()
 				f.Capacity = &logv1.Resources{Vcpus: 1 << 20, MemoryMib: 1 << 40, DiskMib: 1 << 40}
-				d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: r.GetNode().Id, BootId: "b", Facts: f}}})
+				s.apply(&logv1.HostBootOp{NodeId: r.GetNode().Id, BootId: "b", Facts: f})
 			}
 			b.ResetTimer()
 			i := 0
 			for b.Loop() {
 				i++
-				if r := d.sendRequest(createOp(fmt.Sprint("vm", i), 64, 1)); r.GetVm().GetPlacement() == nil {
+				if r := s.request(createOp(fmt.Sprint("vm", i), 64, 1)); r.GetVm().GetPlacement() == nil {
 					b.Fatal(r)
 				}
-				d.Changes()
+				s.Changes()
 			}
 			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "creates/s")
 		})
@@ -547,22 +441,22 @@ func TestDeleteAfterEnd(t *testing.T) {
 		{"it was never started", never, false, func(o *logv1.Observation) { o.Attempt = 0 }, false},
 		{"its host knows of an older assignment", never, false, func(o *logv1.Observation) { o.AssignmentRevision-- }, false},
 	} {
-		d := newClusterOf("n1")
+		s := smallHostsScene(t, "n1")
 		op := createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)
 		op.GetCreateVm().Spec.Restart, op.GetCreateVm().Spec.DeleteAfterEnd = test.restart, true
-		d.sendRequest(op)
+		s.request(op)
 		if test.stop {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}})
+			s.request(&logv1.PowerOp{Name: "a"})
 		}
-		o := observationOf(d.VM("a"), logv1.Phase_PHASE_STOPPED)
+		o := observationOf(s.VM("a"), logv1.Phase_PHASE_STOPPED)
 		test.change(o)
 		o.Finished = test.restart == never && o.Phase != logv1.Phase_PHASE_RUNNING
-		d.sendReport(d.VM("a").Placement.NodeId, o)
-		vm := d.VM("a")
+		s.sendReport(s.nameOf(s.VM("a").Placement.NodeId), o)
+		vm := s.VM("a")
 		if vm.Deleting != test.deleted {
 			t.Errorf("%s: deleting is %t: %v", test.name, vm.Deleting, vm.Status)
 		}
-		if _, list := d.Assignments(vm.Placement.NodeId, o.AssignmentRevision); test.deleted && (len(list) != 1 || !list[0].Remove) {
+		if _, list := s.Assignments(vm.Placement.NodeId, o.AssignmentRevision); test.deleted && (len(list) != 1 || !list[0].Remove) {
 			t.Errorf("%s: its host is told %v", test.name, list)
 		}
 	}

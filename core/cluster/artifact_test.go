@@ -12,45 +12,42 @@ import (
 
 // An artifact is collected after an hour, unless it has a name or a VM uses it.
 func TestUnusedArtifactsAreCollected(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	digest := func(i int) string { return strings.Repeat(fmt.Sprint(i), 64) }
 	for i := range 3 {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID}}})
+		s.request(&logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID})
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1), Name: "kernel"}}})
+	s.request(&logv1.TagOp{Digest: digest(1), Name: "kernel"})
 	vm := createOp("web", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
 	vm.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: &logv1.Artifact{Digest: digest(2), Size: 1}}}
-	if r := d.sendRequest(vm); r.GetError() != nil {
-		t.Fatal(r)
-	}
+	s.accept(vm)
 	has := func() (list string) {
 		for i := range 3 {
-			if d.Artifact(digest(i)) != nil {
+			if s.Artifact(digest(i)) != nil {
 				list += fmt.Sprint(i)
 			}
 		}
 		return list
 	}
 	collect := func(after uint64) {
-		d.now += after
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
+		s.now += after
+		s.apply(&logv1.CollectOp{})
 	}
 	const minute = 60 * 1e9
-	if collect(55 * minute); has() != "012" || d.CollectDue(d.now) {
+	if collect(55 * minute); has() != "012" || s.CollectDue(s.now) {
 		t.Errorf("before the hour is over there are %s", has())
 	}
-	if !d.CollectDue(d.now + 10*minute) {
+	if !s.CollectDue(s.now + 10*minute) {
 		t.Error("nothing is ever due")
 	}
 	if collect(10 * minute); has() != "12" {
 		t.Errorf("after it there are %s", has())
 	}
 	// The kernel's hour starts when the VM is deleted.
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-	d.fenceHost(FirstID, false)
-	d.fenceHost(FirstID, true)
-	if d.VM("web") != nil {
+	s.request(&logv1.DeleteVMOp{Name: "web"})
+	s.fence("n1", epochFenced, epochFencedLong)
+	if s.VM("web") != nil {
 		t.Fatal("the VM is there")
 	}
 	if collect(55 * minute); has() != "12" {
@@ -59,7 +56,7 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 	if collect(10 * minute); has() != "1" {
 		t.Errorf("at the end there are %s", has())
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1)}}})
+	s.request(&logv1.TagOp{Digest: digest(1)})
 	if collect(65 * minute); has() != "" {
 		t.Errorf("without its name there are %s", has())
 	}
@@ -67,16 +64,16 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 
 // A qcow2 file is smaller than the disk that it holds. The VM gets the size of the disk.
 func TestDiskSizeFromImage(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	image := &logv1.Artifact{Digest: strings.Repeat("7", 64), Size: 1 << 20}
 	for _, a := range []*logv1.AnnounceOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.Size, NodeId: FirstID, DiskBytes: 5 << 30}} {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: a}})
+		s.request(a)
 	}
 	create := func(name string, mib uint64) *logv1.Response {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{
+		return s.request(&logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{
 			Kernel: aKernel, Disks: []*logv1.Disk{{Name: "root", Source: image, SizeMib: mib}},
-		}}}}}})
+		}}}})
 	}
 	if r := create("web", 0); r.GetError() != nil || r.GetVm().GetSpec().GetImage().GetDisks()[0].SizeMib != 5<<10 {
 		t.Errorf("without a size: %v", r)
@@ -87,7 +84,7 @@ func TestDiskSizeFromImage(t *testing.T) {
 }
 
 func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	digest := fileNamed("1").Digest
 	stored := func(node uint64) *logv1.AnnounceOp {
 		return &logv1.AnnounceOp{Digest: digest, Size: 20, DiskBytes: 90, NodeId: node}
@@ -95,25 +92,25 @@ func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
 	gone := func(node uint64) *logv1.AnnounceOp {
 		return &logv1.AnnounceOp{Digest: digest, NodeId: node, Gone: true}
 	}
-	s.refuseInvalid(&logv1.AnnounceOp{Digest: "x", NodeId: s.ant}, "digest")
+	s.refuseInvalid(&logv1.AnnounceOp{Digest: "x", NodeId: s.id("ant")}, "digest")
 	s.refuse(stored(55), codeNotFound, text.NodeIDUnknown)
-	wantFields(t, s.ignore(gone(s.ant)), fields{"Error": nil, "Result": nil})
-	a := s.accept(stored(s.bee)).GetArtifact()
+	wantFields(t, s.ignore(gone(s.id("ant"))), fields{"Error": nil, "Result": nil})
+	a := s.accept(stored(s.id("bee"))).GetArtifact()
 	wantProto(t, a, &logv1.ArtifactRecord{
-		Digest: digest, Size: 20, DiskBytes: 90, Nodes: []uint64{s.bee}, CreateTime: s.wallTime(), UnusedSince: s.now, Revision: s.index, ChangeRevision: s.index,
+		Digest: digest, Size: 20, DiskBytes: 90, Nodes: []uint64{s.id("bee")}, CreateTime: s.wallTime(), UnusedSince: s.now, Revision: s.index, ChangeRevision: s.index,
 	})
-	wantProto(t, s.ignore(gone(s.ant)).GetArtifact(), a)
-	s.refuse(&logv1.AnnounceOp{Digest: digest, Size: 21, NodeId: s.ant}, codeInvalid, text.ArtifactSizeDiffers)
+	wantProto(t, s.ignore(gone(s.id("ant"))).GetArtifact(), a)
+	s.refuse(&logv1.AnnounceOp{Digest: digest, Size: 21, NodeId: s.id("ant")}, codeInvalid, text.ArtifactSizeDiffers)
 	s.accept(stored(FirstID))
-	wantValues(t, s.accept(stored(s.ant)).GetArtifact().Nodes, FirstID, s.ant, s.bee)
-	a = s.accept(stored(s.bee)).GetArtifact()
-	wantFields(t, s.accept(gone(s.ant)).GetArtifact(), fields{"Nodes": []uint64{FirstID, s.bee}, "UnusedSince": a.UnusedSince})
+	wantValues(t, s.accept(stored(s.id("ant"))).GetArtifact().Nodes, FirstID, s.id("ant"), s.id("bee"))
+	a = s.accept(stored(s.id("bee"))).GetArtifact()
+	wantFields(t, s.accept(gone(s.id("ant"))).GetArtifact(), fields{"Nodes": []uint64{FirstID, s.id("bee")}, "UnusedSince": a.UnusedSince})
 	a = s.accept(&logv1.TagOp{Digest: digest, Name: "kept"}).GetArtifact()
-	wantProto(t, s.ignore(stored(s.bee)).GetArtifact(), a)
+	wantProto(t, s.ignore(stored(s.id("bee"))).GetArtifact(), a)
 }
 
 func TestNameBelongsToOneArtifact(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	unnamed, other, old, next := s.addFile("1").Digest, s.addFile("2").Digest, s.addFile("3").Digest, s.addFile("4").Digest
 	s.refuse(&logv1.TagOp{Digest: fileNamed("5").Digest, Name: "debian"}, codeNotFound, text.DigestUnknown)
 	s.refuseInvalid(&logv1.TagOp{Digest: old, Name: "a b"}, "name")
@@ -128,7 +125,7 @@ func TestNameBelongsToOneArtifact(t *testing.T) {
 }
 
 func TestArtifactsAreCollectedInTheOrderOfTheirLastUse(t *testing.T) {
-	s := newContainerSite(t) // its image and its kernel stay
+	s := containerScene(t) // its image and its kernel stay
 	for _, digest := range []string{aKernel.Digest, s.addFile("9").Digest, s.addFile("8").Digest} {
 		s.collectAfter(s.Artifact(digest).UnusedSince + uint64(time.Hour))
 		s.wantRemoved(logv1.Kind_KIND_IMAGE, "", digest)
@@ -138,7 +135,7 @@ func TestArtifactsAreCollectedInTheOrderOfTheirLastUse(t *testing.T) {
 }
 
 func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	spec := specWithDisks(&logv1.Disk{Name: "blank", SizeMib: 1}, &logv1.Disk{Name: "root", Source: fileNamed("3")})
 	spec.GetImage().Kernel, spec.GetImage().Initrd = fileNamed("1"), fileNamed("2")
 	s.runVM("web", imageSpec())
@@ -148,7 +145,7 @@ func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 	}
 	root := spec.GetImage().Disks[1]
 	root.Source, root.SizeMib = &logv1.Artifact{Digest: fileNamed("4").Digest, Size: 9}, 1
-	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.ant})
+	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.id("ant")})
 	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.image.disks[1].size_mib", text.DiskBelowImage, "root", 1, 3)
 	root.SizeMib = 3
 	s.accept(updateCmd("web", spec))
@@ -156,9 +153,20 @@ func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 }
 
 func TestRepeatedUploadRestartsTheHourOfAnUnusedArtifact(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.now += uint64(59 * time.Minute)
 	s.accept(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})
 	s.collectAfter(s.now + uint64(time.Hour))
 	s.wantRemoved(logv1.Kind_KIND_IMAGE, "", aKernel.Digest)
+}
+
+// fileNamed returns an artifact whose digest repeats a hexadecimal digit.
+func fileNamed(digit string) *logv1.Artifact {
+	return &logv1.Artifact{Digest: strings.Repeat(digit, 64), Size: 3 << 20}
+}
+
+func (s *scene) addFile(digit string) *logv1.Artifact {
+	a := fileNamed(digit)
+	s.accept(&logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: s.id("ant")})
+	return a
 }

@@ -20,9 +20,9 @@ func fixedInterface(address, mac string) *logv1.Interface {
 }
 
 func TestAssignmentConfiguresEachInterface(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	dns := []string{"9.9.9.9"}
-	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/25", Gateway: "10.1.2.7", Bridge: "br0", Dns: dns})
+	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "10.1.2.0/25", Gateway: "10.1.2.7", Bridge: "br0", Dns: dns}})
 	vm := s.accept(createCmd("web", imageSpec(defaultInterface(), fixedInterface("", "02:00:00:00:00:AB")))).GetVm()
 	wantList(t, s.wantAssigned("web").Interfaces, &logv1.InterfaceConfig{
 		Mac: vm.Attachments[0].Mac, Network: "default", Address: "10.210.0.2/16", Address6: vm.Attachments[0].Address6 + "/64",
@@ -49,9 +49,9 @@ func TestUpdateReusesMatchingAttachment(t *testing.T) {
 		{fixedInterface("", mac), fixedInterface("", ""), false},
 		{defaultInterface(), fixedInterface("", ""), false},
 	} {
-		s := newSite(t)
+		s := equippedScene(t)
 		s.addNetwork("lan", "10.1.2.0/24")
-		old := s.createWithInterfaces("web", c.from).GetVm().Attachments[0]
+		old := s.request(createCmd("web", imageSpec(c.from))).GetVm().Attachments[0]
 		if c.to.Mac == "same" {
 			c.to.Mac = strings.ToUpper(old.Mac)
 		}
@@ -65,20 +65,20 @@ func TestUpdateReusesMatchingAttachment(t *testing.T) {
 }
 
 func TestFixedInterfacesChooseTheirAttachmentsFirst(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/24")
 	lan := networkInterface("lan")
-	old := s.createWithInterfaces("web", lan, lan, lan).GetVm().Attachments
+	old := s.request(createCmd("web", imageSpec(lan, lan, lan))).GetVm().Attachments
 	vm := s.accept(updateCmd("web", imageSpec(lan, fixedInterface(old[0].Address, ""), fixedInterface("", old[1].Mac)))).GetVm()
 	wantFields(t, vm, fields{"Attachments.0.Mac": old[2].Mac, "Attachments.1.Mac": old[0].Mac, "Attachments.2.Mac": old[1].Mac})
 }
 
 func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	const ownMAC, otherMAC = "02:00:00:00:00:08", "02:00:00:00:00:09"
 	s.addNetwork("lan", "10.1.2.0/24")
-	s.createWithInterfaces("web", fixedInterface("10.1.2.8", ownMAC))
-	s.createWithInterfaces("db", fixedInterface("10.1.2.9", otherMAC))
+	s.request(createCmd("web", imageSpec(fixedInterface("10.1.2.8", ownMAC))))
+	s.request(createCmd("db", imageSpec(fixedInterface("10.1.2.9", otherMAC))))
 	refuse := func(i *logv1.Interface, code logv1.ErrorCode, field string, reason *text.Template, args ...any) {
 		t.Helper()
 		s.refuseField(updateCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), i)), code, "spec.networks[1]."+field, reason, args...)
@@ -94,16 +94,16 @@ func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
 }
 
 func TestInterfaceWithFixedMACLeavesFixedAddressFree(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.accept(createCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), fixedInterface("10.1.2.2", ""))))
 	wantEqual(t, s.addressOf("web", 0), "10.1.2.3")
 }
 
 func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/24")
-	s.createWithInterfaces("web")
+	s.request(createCmd("web", imageSpec()))
 	derive := func(others ...*logv1.Interface) string {
 		spec := imageSpec(append([]*logv1.Interface{defaultInterface()}, others...)...)
 		return s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec, ValidateOnly: true}).GetVm().Attachments[0].Mac
@@ -112,16 +112,16 @@ func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
 	wantEqual(t, derive(fixedInterface("", mac)) == mac, false)
 	s.refuseField(updateCmd("web", imageSpec(fixedInterface("10.1.2.8", ""), fixedInterface("10.1.2.9", mac))), // the first has chosen already
 		codePrecondition, "spec.networks[1].mac", text.AddressInUse, mac, text.OwnInterface.With())
-	s.createWithInterfaces("db", fixedInterface("", mac))
+	s.request(createCmd("db", imageSpec(fixedInterface("", mac))))
 	wantEqual(t, derive() == mac, false)
 	s.deleteAndAck("db")
 	wantEqual(t, derive(), mac)
 }
 
 func TestLastAttachmentIsAccepted(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/24")
-	s.createWithInterfaces("web")
+	s.request(createCmd("web", imageSpec()))
 	for i := range network.MaxAttachments {
 		s.accept(updateCmd("web", imageSpec(fixedInterface(fmt.Sprint("10.1.2.", 10+i), ""))))
 	}
@@ -137,22 +137,22 @@ func TestHostPortsAreSortedAndUnique(t *testing.T) {
 }
 
 func TestHostsSharePortsWithinTheirPortSpace(t *testing.T) {
-	s := newSite(t)
-	cat := s.addHost("cat", func(f *logv1.HostFacts) { f.PortSpace = "m" })
+	s := equippedScene(t)
+	cat := s.addHost("cat", fields{"PortSpace": "m"})
 	for _, step := range []struct {
 		host  uint64
 		space string
 		want  []uint64
-	}{{s.ant, "m", []uint64{cat, s.ant}}, {s.bee, "m", []uint64{cat, s.ant, s.bee}}, {s.ant, "m2", []uint64{cat, s.bee}}, {s.bee, "", []uint64{cat}}, {cat, "", []uint64{cat}}} {
-		s.changeFacts(step.host, func(f *logv1.HostFacts) { f.PortSpace = step.space })
+	}{{s.id("ant"), "m", []uint64{cat, s.id("ant")}}, {s.id("bee"), "m", []uint64{cat, s.id("ant"), s.id("bee")}}, {s.id("ant"), "m2", []uint64{cat, s.id("bee")}}, {s.id("bee"), "", []uint64{cat}}, {cat, "", []uint64{cat}}} {
+		s.changeFacts(s.nameOf(step.host), fields{"PortSpace": step.space})
 		wantValues(t, s.nodesSharingPorts(cat), step.want...)
 	}
 }
 
 func TestNewAddressesFillTheLowestGaps(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/29")
-	s.createWithInterfaces("db", fixedInterface("10.1.2.3", ""))
+	s.request(createCmd("db", imageSpec(fixedInterface("10.1.2.3", ""))))
 	lan := networkInterface("lan")
 	s.refuse(createCmd("web", imageSpec(lan, lan, lan, lan, lan)), codeExhausted, text.NetworkFull, "lan", 5)
 	s.accept(createCmd("web", imageSpec(lan, lan, lan, fixedInterface("10.1.2.4", ""))))

@@ -18,31 +18,31 @@ import (
 
 // A backup restores the exact state. A truncated, modified or extended file is an error.
 func TestBackupIsWholeOrRefused(t *testing.T) {
-	d := newDriver()
-	d.bootHost(1)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	for _, name := range []string{"a", "b", "c"} {
-		d.sendRequest(createOp(name, 64, 0))
+		s.request(createOp(name, 64, 0))
 	}
 	var file bytes.Buffer
-	if err := d.WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
+	if err := s.WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
 		t.Fatal(err)
 	}
 	whole := file.Bytes()
-	h, s, err := ReadBackup(bytes.NewReader(whole))
+	h, state, err := ReadBackup(bytes.NewReader(whole))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if h.ClusterId != "c" || h.Generation != 1 || h.Vms != 3 || len(h.Nodes) != 1 || h.Version != "v" || h.Revision != d.Revision() {
+	if h.ClusterId != "c" || h.Generation != 1 || h.Vms != 3 || len(h.Nodes) != 1 || h.Version != "v" || h.Revision != s.Revision() {
 		t.Errorf("header %v", h)
 	}
-	if !proto.Equal(s.Encode(), d.Encode()) || s.Hash() != d.Hash() {
+	if !proto.Equal(state.Encode(), s.Encode()) || state.Hash() != s.Hash() {
 		t.Error("another state came back")
 	}
-	whole = newDriver().takeBackup(t) // a small file, because the cost grows with the square of its size
+	whole = singleNodeScene(t).takeBackup() // a small file, because the cost grows with the square of its size
 	bad := func(what string, b []byte) {
 		t.Helper()
-		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || s != nil {
-			t.Errorf("%s: %v, %v", what, s != nil, err)
+		if _, state, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || state != nil {
+			t.Errorf("%s: %v, %v", what, state != nil, err)
 		}
 	}
 	for n := range whole {
@@ -61,18 +61,18 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 }
 
 func TestServerWithoutVMsRestoresCluster(t *testing.T) {
-	d := newNixCluster(t)
-	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: d.Settings().GetLevel()}
-	d.must(t, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: node}})
-	id := d.NodeByName("witness").Id
-	wantAccepted(t, d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{NodeId: id, Node: node}}}))
-	if n := d.Node(id); n.GetHost() != nil || n.GetServer() != logv1.ServerState_SERVER_STATE_JOINING {
+	s := nixScene(t)
+	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: s.Settings().GetLevel()}
+	s.accept(node)
+	id := s.NodeByName("witness").Id
+	wantAccepted(t, s.apply(&logv1.RestoreOp{NodeId: id, Node: node}))
+	if n := s.Node(id); n.GetHost() != nil || n.GetServer() != logv1.ServerState_SERVER_STATE_JOINING {
 		t.Error(n)
 	}
 }
 
 func TestBackupHeaderDescribesTheState(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	s.runVM("db", imageSpec())
 	var file bytes.Buffer
 	given := &logv1.BackupHeader{Version: "v"}
@@ -84,7 +84,7 @@ func TestBackupHeaderDescribesTheState(t *testing.T) {
 		Version: "v", ClusterId: "c", Generation: 7, Revision: s.index, Level: s.Settings().Level, Records: uint64(len(s.Encode().Records)), Vms: 2,
 		Nodes: []*logv1.Node{
 			{Id: FirstID, Name: "server", Address: "server:1", Server: s.Node(FirstID).Server},
-			{Id: s.ant, Name: "ant", Address: "ant:1"}, {Id: s.bee, Name: "bee", Address: "bee:1"},
+			{Id: s.id("ant"), Name: "ant", Address: "ant:1"}, {Id: s.id("bee"), Name: "bee", Address: "bee:1"},
 		},
 	})
 }
@@ -100,7 +100,7 @@ func (w *failingWriter) Write(p []byte) (int, error) {
 }
 
 func TestWriteBackupReturnsEveryWriteError(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	for n := 0; ; n++ {
 		w := &failingWriter{n}
 		err := s.WriteBackup(w, &logv1.BackupHeader{Version: strings.Repeat("v", 5000)})

@@ -14,76 +14,36 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// containers is a single-node state for tests of container images.
-type containers struct {
-	t     *testing.T
-	s     *State
-	index uint64
+// defaultSettingsScene returns one node with the default settings, which overcommit writable layers.
+func defaultSettingsScene(t *testing.T) *scene {
+	s := emptyScene(t)
+	s.apply(&logv1.InitOp{
+		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(),
+		Node: &logv1.AddNodeOp{Name: "ant", Address: "a:1", Server: true, Host: true, Level: Level},
+	})
+	return s
 }
 
-func (c *containers) applyNext(cmd *logv1.Command) *logv1.Response {
-	c.index++
-	cmd.LoggedTime = c.index
-	return c.s.Apply(c.index, 1, cmd)
-}
-
-func (c *containers) must(cmd *logv1.Command) *logv1.Response {
-	c.t.Helper()
-	r := c.applyNext(cmd)
-	if r.GetError() != nil {
-		c.t.Fatalf("%v: %v", cmd, r.Error)
-	}
-	return r
-}
-
-func (c *containers) addFile(letter string) *logv1.Artifact {
-	a := &logv1.Artifact{Digest: strings.Repeat(letter, 64), Size: 3 << 20}
-	c.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: 1}}})
-	return a
-}
-
-func (c *containers) createVM(name string, image *logv1.ContainerImage) *logv1.Response {
-	return c.applyNext(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
-		Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: image}}}}})
-}
-
-func (c *containers) addImage(digest string, config *logv1.ContainerConfig) *logv1.Response {
-	return c.applyNext(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: digest, Container: config}}})
-}
-
-func (c *containers) deleteImage(name string) *logv1.Response {
-	return c.applyNext(&logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: name}}})
-}
-
-func newContainers(t *testing.T) *containers {
-	c := &containers{t: t, s: New()}
-	c.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: &logv1.AddNodeOp{Name: "n1", Address: "a:1", Server: true, Host: true, Level: Level}}}})
-	return c
-}
-
-func (c *containers) addKernel() {
-	c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
-		Version: "6.1", Kernel: c.addFile("a"), Initrd: c.addFile("b")}}}})
+func (s *scene) addKernel() {
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
+		Version: "6.1", Kernel: s.addFile("a"), Initrd: s.addFile("b")}})
 }
 
 func TestContainerImageIsLookedUpOnce(t *testing.T) {
-	c := newContainers(t)
-	if r := c.createVM("web", &logv1.ContainerImage{Reference: "web"}); r.GetError().GetReason() != "ContainerMissing" {
+	s := defaultSettingsScene(t)
+	if r := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "web"})); r.GetError().GetReason() != "ContainerMissing" {
 		t.Fatalf("an image that the cluster does not have: %v", r)
 	}
-	root := c.addFile("1")
+	root := s.addFile("1")
 	config := &logv1.ContainerConfig{
 		References: []string{"web:latest"}, Entrypoint: []string{"/entry"}, Command: []string{"serve"}, Env: map[string]string{"A": "1", "B": "1"}, User: "www",
 	}
-	if r := c.addImage(root.Digest, config); r.GetError() != nil {
-		t.Fatal(r)
-	}
-	if r := c.createVM("web", &logv1.ContainerImage{Reference: "docker.io/library/web"}); r.GetError().GetReason() != "GuestKernelMissing" {
+	s.accept(&logv1.AddContainerOp{Digest: root.Digest, Container: config})
+	if r := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "docker.io/library/web"})); r.GetError().GetReason() != "GuestKernelMissing" {
 		t.Fatalf("without a kernel: %v", r)
 	}
-	c.addKernel()
-	vm := c.createVM("web", &logv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}}).GetVm()
+	s.addKernel()
+	vm := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}})).GetVm()
 	image := vm.GetSpec().GetImage()
 	p := image.GetProgram()
 	if !slices.Equal(p.GetArgv(), []string{"/entry", "-v"}) || !maps.Equal(p.GetEnv(), map[string]string{"A": "1", "B": "2"}) || p.GetUser() != "www" {
@@ -97,80 +57,76 @@ func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	}
 
 	// The name belongs to another image now. The VM keeps its own, also with another spec.
-	if r := c.addImage(c.addFile("2").Digest, config); r.GetError() != nil {
-		t.Fatal(r)
-	}
-	if refs := c.s.Artifact(root.Digest).Container.References; len(refs) != 0 {
+	s.accept(&logv1.AddContainerOp{Digest: s.addFile("2").Digest, Container: config})
+	if refs := s.Artifact(root.Digest).Container.References; len(refs) != 0 {
 		t.Errorf("the old image is still named %v", refs)
 	}
-	r := c.must(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}}})
-	if s := r.GetVm().GetSpec(); s.GetVcpus() != 2 || s.GetImage().GetDisks()[0].GetSource().GetDigest() != root.Digest {
-		t.Errorf("the updated spec is %v", s)
+	r := s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
+	if spec := r.GetVm().GetSpec(); spec.GetVcpus() != 2 || spec.GetImage().GetDisks()[0].GetSource().GetDigest() != root.Digest {
+		t.Errorf("the updated spec is %v", spec)
 	}
-	if r := c.createVM("next", &logv1.ContainerImage{Reference: "web"}); r.GetVm().GetSpec().GetImage().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
+	if r := s.request(createContainerCmd("next", &logv1.ContainerImage{Reference: "web"})); r.GetVm().GetSpec().GetImage().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
 		t.Errorf("the next VM is %v", r)
 	}
 }
 
 func TestImageInUseIsNotDeleted(t *testing.T) {
-	c := newContainers(t)
-	c.addKernel()
-	root := c.addFile("1")
-	c.addImage(root.Digest, &logv1.ContainerConfig{References: []string{"web:1", "web:latest"}, Command: []string{"/web"}})
-	if r := c.createVM("a", &logv1.ContainerImage{Reference: "web"}); r.GetError() != nil {
-		t.Fatal(r)
-	}
-	if r := c.deleteImage("web"); r.GetError() != nil || c.s.Image("web") != nil || c.s.Image("web:1") == nil {
+	s := defaultSettingsScene(t)
+	s.addKernel()
+	root := s.addFile("1")
+	s.request(&logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{References: []string{"web:1", "web:latest"}, Command: []string{"/web"}}})
+	s.accept(createContainerCmd("a", &logv1.ContainerImage{Reference: "web"}))
+	if r := s.request(&logv1.DeleteImageOp{Name: "web"}); r.GetError() != nil || s.Image("web") != nil || s.Image("web:1") == nil {
 		t.Errorf("one of two names was not removed: %v", r)
 	}
-	if r := c.deleteImage("web:1"); r.GetError().GetReason() != "ImageInUse" || r.GetError().GetArgs()[1] != "a" {
+	if r := s.request(&logv1.DeleteImageOp{Name: "web:1"}); r.GetError().GetReason() != "ImageInUse" || r.GetError().GetArgs()[1] != "a" {
 		t.Errorf("an image in use: %v", r)
 	}
-	c.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	if r := c.deleteImage("web:1"); r.GetError() != nil || c.s.Artifact(root.Digest) != nil {
+	s.accept(&logv1.DeleteVMOp{Name: "a"})
+	if r := s.request(&logv1.DeleteImageOp{Name: "web:1"}); r.GetError() != nil || s.Artifact(root.Digest) != nil {
 		t.Errorf("an unused image: %v", r)
 	}
-	if r := c.deleteImage("sha256:" + strings.Repeat("a", 64)); r.GetError().GetReason() != "ImageNeeded" {
+	if r := s.request(&logv1.DeleteImageOp{Name: "sha256:" + strings.Repeat("a", 64)}); r.GetError().GetReason() != "ImageNeeded" {
 		t.Errorf("the kernel: %v", r)
 	}
 }
 
 func TestWritableLayersAreOvercommitted(t *testing.T) {
-	c := newContainers(t)
-	c.addKernel()
-	c.addImage(c.addFile("1").Digest, &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
-	vm := c.createVM("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000}).GetVm()
-	if got := c.s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
+	s := defaultSettingsScene(t)
+	s.addKernel()
+	s.request(&logv1.AddContainerOp{Digest: s.addFile("1").Digest, Container: &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}}})
+	vm := s.request(createContainerCmd("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000})).GetVm()
+	if got := s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
 		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its writable layer", got)
 	}
 }
 
 func TestKernelsAreKeptWhileTheyAreListed(t *testing.T) {
-	c := newContainers(t)
-	c.addKernel()
+	s := defaultSettingsScene(t)
+	s.addKernel()
 	for _, n := range []string{"6.2", "6.3", "6.4", "6.5"} {
-		c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
-			Version: n, Kernel: c.addFile(n[2:]), Initrd: c.addFile("b")}}}})
+		s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
+			Version: n, Kernel: s.addFile(n[2:]), Initrd: s.addFile("b")}})
 	}
 	set := func(version string) *logv1.Response {
-		return c.applyNext(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}}}})
+		return s.apply(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}})
 	}
-	if r := set("6.1"); r.GetError().GetReason() != "GuestKernelNotFound" || c.s.Artifact(strings.Repeat("a", 64)).References != 0 {
+	if r := set("6.1"); r.GetError().GetReason() != "GuestKernelNotFound" || s.Artifact(strings.Repeat("a", 64)).References != 0 {
 		t.Errorf("the oldest kernel is still there: %v", r)
 	}
 	set("6.3")
 	var order []string
-	for _, k := range c.s.Kernels() {
+	for _, k := range s.Kernels() {
 		order = append(order, k.Version)
 	}
-	if !slices.Equal(order, []string{"6.3", "6.5", "6.4", "6.2"}) || c.s.Artifact(strings.Repeat("b", 64)).References != 4 {
+	if !slices.Equal(order, []string{"6.3", "6.5", "6.4", "6.2"}) || s.Artifact(strings.Repeat("b", 64)).References != 4 {
 		t.Errorf("the kernels are %v", order)
 	}
 }
 
 func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
-	c := newContainers(t)
-	file := c.addFile("a")
+	s := defaultSettingsScene(t)
+	file := s.addFile("a")
 	for i, step := range []struct{ store, pin, want string }{
 		{store: "6.9", want: "6.9"}, {store: "6.1", want: "6.9"}, {store: "6.12", want: "6.12"},
 		{pin: "6.12", want: "6.12"}, {store: "6.12", want: "6.12"}, {store: "7.0", want: "6.12"}, {want: "7.0"},
@@ -179,8 +135,8 @@ func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
 		if step.store != "" {
 			k = &logv1.GuestKernel{Version: step.store, Kernel: file, Initrd: file}
 		}
-		c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: k}}})
-		if got := c.s.Kernels()[0].Version; got != step.want {
+		s.accept(&logv1.SetKernelOp{Kernel: k})
+		if got := s.Kernels()[0].Version; got != step.want {
 			t.Errorf("step %d: new VMs get %s, want %s", i, got, step.want)
 		}
 	}
@@ -188,13 +144,13 @@ func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
 
 func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 	for _, temporary := range []bool{false, true} {
-		c := newContainers(t)
-		c.addKernel()
-		c.addImage(c.addFile("1").Digest, &logv1.ContainerConfig{References: []string{"db:latest"}, Command: []string{"/db"}, Volumes: []string{"/data", "/data/", "/log", "/own", "/sys/fs/cgroup"}})
-		c.must(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
+		s := defaultSettingsScene(t)
+		s.addKernel()
+		s.request(&logv1.AddContainerOp{Digest: s.addFile("1").Digest, Container: &logv1.ContainerConfig{References: []string{"db:latest"}, Command: []string{"/db"}, Volumes: []string{"/data", "/data/", "/log", "/own", "/sys/fs/cgroup"}}})
+		s.accept(&logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 		wantVolumes := func(when string, want int) {
 			t.Helper()
-			if got := c.s.idx.VolumeByUID.Len(); got != want || c.s.Volume("own") == nil {
+			if got := s.idx.VolumeByUID.Len(); got != want || s.Volume("own") == nil {
 				t.Errorf("delete_after_end %t, %s: %d volumes, want %d", temporary, when, got, want)
 			}
 		}
@@ -202,10 +158,10 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 			Source:  &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: "db"}},
 			Volumes: []*logv1.VolumeMount{{Volume: "own", MountPoint: "/own"}}, DeleteAfterEnd: temporary,
 		}
-		c.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "db", Spec: spec, ValidateOnly: true}}})
+		s.accept(&logv1.CreateVMOp{Name: "db", Spec: spec, ValidateOnly: true})
 		wantVolumes("after a validation", 1)
-		c.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "db", Spec: spec}}})
-		vm := c.must(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}}}).GetVm()
+		s.accept(&logv1.CreateVMOp{Name: "db", Spec: spec})
+		vm := s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}).GetVm()
 		var paths []string
 		for _, m := range vm.Spec.Volumes {
 			paths = append(paths, m.MountPoint)
@@ -214,21 +170,21 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 			t.Errorf("the VM is %v", vm)
 		}
 		wantVolumes("after an update", 3)
-		c.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
+		s.accept(&logv1.DeleteVMOp{Name: "db"})
 		wantVolumes("after the deletion", map[bool]int{false: 3, true: 1}[temporary])
 	}
 }
 
-// newContainerSite returns a site with the kernel 6.1, and the image web:latest in the file 1.
-func newContainerSite(t *testing.T, volumePaths ...string) site {
-	s := newSite(t)
+// containerScene returns a scene with the kernel 6.1, and the image web:latest in the file 1.
+func containerScene(t *testing.T, volumePaths ...string) *scene {
+	s := equippedScene(t)
 	s.accept(settingsOp(fields{"DiskOvercommitMilli": 10_000}))
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: s.addFile("b"), Initrd: s.addFile("c")}})
 	s.addImage("1", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}, Volumes: volumePaths})
 	return s
 }
 
-func (s site) addImage(digit string, config *logv1.ContainerConfig) *logv1.ArtifactRecord {
+func (s *scene) addImage(digit string, config *logv1.ContainerConfig) *logv1.ArtifactRecord {
 	s.t.Helper()
 	return s.accept(&logv1.AddContainerOp{Digest: s.addFile(digit).Digest, Container: config}).GetArtifact()
 }
@@ -237,12 +193,17 @@ func containerSpec(c *logv1.ContainerImage) *logv1.VMSpec {
 	return &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}, Networks: noInterfaces()}
 }
 
+// createContainerCmd creates a VM from a container image, in the default network.
+func createContainerCmd(name string, c *logv1.ContainerImage) *logv1.Command {
+	return createCmd(name, edited(containerSpec(c), fields{"Networks": nil}))
+}
+
 func referenceSpec(reference string) *logv1.VMSpec {
 	return containerSpec(&logv1.ContainerImage{Reference: reference})
 }
 
 func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	s.addImage("2", &logv1.ContainerConfig{References: []string{"base:latest"}})
 	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.container.reference", text.ContainerMissing, "none")
 	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.container.args", text.ContainerHasNoCommand, "base")
@@ -255,7 +216,7 @@ func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
 }
 
 func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e"), Modules: s.addFile("f")}})
 	plain := clone(s.runVM("app", referenceSpec("web")).Spec)
 	plain.GetImage().Kernel = fileNamed("b")
@@ -274,14 +235,14 @@ func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
 }
 
 func TestReferenceCannotLookLikeADigest(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	op := &logv1.AddContainerOp{Digest: fileNamed("1").Digest, Container: &logv1.ContainerConfig{References: []string{"sha256:x"}}}
 	s.refuseField(op, codeInvalid, "container.references[0]", text.ReferenceInvalid, "sha256:x")
 }
 
 func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 	for _, digit := range []string{"0", "2"} { // before and after the digest of the container image
-		s := newContainerSite(t)
+		s := containerScene(t)
 		file := s.accept(&logv1.TagOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
 		wantProto(t, s.Image("web"), file)
 		wantProto(t, bootspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetImage()).Source, fileNamed("1"))
@@ -289,7 +250,7 @@ func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 }
 
 func TestReferencesAccumulateAndMoveBetweenImages(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	digest := fileNamed("1").Digest
 	named := func(references ...string) *logv1.ContainerConfig {
 		return &logv1.ContainerConfig{References: references, User: "www"}
@@ -308,7 +269,7 @@ func TestReferencesAccumulateAndMoveBetweenImages(t *testing.T) {
 func TestImageIsDeletedWithItsLastNameOrByDigest(t *testing.T) {
 	digest := fileNamed("1").Digest
 	for _, names := range [][]string{{"mine", "web"}, {"web", "mine"}, {"sha256:" + digest}} {
-		s := newContainerSite(t)
+		s := containerScene(t)
 		image := s.accept(&logv1.TagOp{Digest: digest, Name: "mine"}).GetArtifact()
 		if len(names) > 1 {
 			image = s.accept(&logv1.DeleteImageOp{Name: names[0]}).GetArtifact()
@@ -322,7 +283,7 @@ func TestImageIsDeletedWithItsLastNameOrByDigest(t *testing.T) {
 }
 
 func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	for _, name := range []string{"a", "b", "c", "d", "e", "f"} {
 		s.accept(createCmd(name, imageSpec()))
 	}
@@ -336,7 +297,7 @@ func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
 }
 
 func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	pin := func(version string) *logv1.SetKernelOp {
 		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}}
 	}
@@ -375,7 +336,7 @@ func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {
 }
 
 func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	for _, digit := range []string{"2", "3", "4", "5"} {
 		s.addImage(digit, &logv1.ContainerConfig{References: []string{"web:" + digit}, Command: []string{"/web"}})
 	}
@@ -388,7 +349,7 @@ func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
 			t.Fatalf("the program is %v, want the kept writable layers %d", p, wantKept)
 		}
 		if works {
-			s.reportRunning("app")
+			s.observe("app")
 		}
 		return program().WritableLayer
 	}
@@ -405,7 +366,7 @@ func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
 }
 
 func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	for digit, paths := range map[string][]string{"2": {"/data"}, "3": {"/cache", "/data"}} {
 		s.addImage(digit, &logv1.ContainerConfig{References: []string{"db:" + digit}, Command: []string{"/db"}, Volumes: paths})
 	}

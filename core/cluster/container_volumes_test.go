@@ -12,7 +12,7 @@ import (
 
 func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 	for layer, mib := range map[uint64]int{700: 700, 30_000: vmspec.DefaultSparseMiB} {
-		s := newContainerSite(t, "/cache", "/data")
+		s := containerScene(t, "/cache", "/data")
 		spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: layer})
 		spec.Shares = []*logv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
 		vm := s.accept(createCmd("app", spec)).GetVm()
@@ -34,7 +34,7 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 }
 
 func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
-	s := newContainerSite(t, "/data")
+	s := containerScene(t, "/data")
 	name := s.addVolume(fmt.Sprintf("app-7-%d-0", s.index+2), 5, "").Name
 	s.refuse(createCmd("app", referenceSpec("web")), codeExists, text.VolumeExists, name)
 	spec := referenceSpec("web")
@@ -45,17 +45,17 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 }
 
 func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
-	s := newContainerSite(t, "/data")
+	s := containerScene(t, "/data")
 	vm := s.runVM("app", containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 200}))
 	name := vm.Volumes[0].Volume
 	why, _ := s.whyVolumesStay(vm)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
 	wantEqual(t, s.volumesSize(vm), 20)
-	s.executeOrders(s.ant)
+	s.executeOrders("ant")
 	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})
 	s.refuse(&logv1.CreateSnapshotOp{Name: "snap", Vm: "app"}, codePrecondition, text.CannotSnapshot, "app", text.VolumeSnapshots.With(), "")
 	s.accept(&logv1.MigrateVMOp{Name: "app"})
-	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasOldCopy.With(name))
+	wantEqual(t, s.whyCopyConflicts(vm, s.node("bee")), text.HasOldCopy.With(name))
 	s.accept(&logv1.CancelMigrationOp{Name: "app"})
 	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VolumesWhileMoving, "app")
 }

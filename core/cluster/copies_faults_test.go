@@ -10,13 +10,13 @@ import (
 )
 
 // dataInventory returns the inventory of a host that has carried out its orders. change modifies the report of the volume data.
-func (s copyFixture) dataInventory(host uint64, change func(*logv1.VolumeReport)) *logv1.VolumeInventory {
-	revision, orders := s.VolumeOrders(host)
-	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.Node(host).Host.VolumeSequence + 1}
+func (s *scene) dataInventory(host string, change func(*logv1.VolumeReport)) *logv1.VolumeInventory {
+	revision, orders := s.VolumeOrders(s.id(host))
+	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
 	for _, o := range orders {
 		r := &logv1.VolumeReport{
 			Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy,
-			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(host)},
+			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id(host))},
 		}
 		if o.Name == "data" {
 			change(r)
@@ -26,30 +26,30 @@ func (s copyFixture) dataInventory(host uint64, change func(*logv1.VolumeReport)
 	return inv
 }
 
-func (s copyFixture) reportData(host uint64, change func(*logv1.VolumeReport)) {
-	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(host, s.dataInventory(host, change))})
+func (s *scene) reportData(host string, change func(*logv1.VolumeReport)) {
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id(host), s.dataInventory(host, change))})
 }
 
-func (s copyFixture) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), s.bee).Mirror }
+func (s *scene) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), s.id("bee")).Mirror }
 
 // proposeForData lets the session of the volume data make a proposal about its mirror on bee.
-func (s copyFixture) proposeForData(change *logv1.InSyncChange) {
+func (s *scene) proposeForData(change *logv1.InSyncChange) {
 	v := s.Volume("data")
 	change.Version = v.OrderRevision
 	change.SessionKey = v.Replication.SessionKey
-	change.Id = &logv1.CopyID{NodeId: s.bee, Copy: copies.On(v, s.bee).Copy}
-	s.reportData(s.ant, func(r *logv1.VolumeReport) { r.Replication.Change = change })
+	change.Id = &logv1.CopyID{NodeId: s.id("bee"), Copy: copies.On(v, s.id("bee")).Copy}
+	s.reportData("ant", func(r *logv1.VolumeReport) { r.Replication.Change = change })
 }
 
 // findDifference ends the verification of the volume data with a difference.
-func (s copyFixture) findDifference() {
+func (s *scene) findDifference() {
 	s.proposeForData(&logv1.InSyncChange{
 		Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED, Verification: s.dataMirror().Verification.Id,
 		Differences: []*logv1.Extent{{Length: 4096}},
 	})
 }
 
-func (s copyFixture) wantExplanation(part string) {
+func (s *scene) wantExplanation(part string) {
 	s.t.Helper()
 	if got := s.explain(); !strings.Contains(got, part) {
 		s.t.Errorf("the explanation lacks %q: %s", part, got)
@@ -62,32 +62,32 @@ func goBackInTime(r *logv1.VolumeReport) {
 }
 
 func TestOutdatedWriterYieldsToItsMirror(t *testing.T) {
-	s := newCopyFixture(t)
-	s.reportData(s.ant, goBackInTime)
+	s := copiesScene(t)
+	s.reportData("ant", goBackInTime)
 	wantFields(t, s.VM("db"), fields{"Placement.Leaving": true})
 
-	s.fenceHost(s.ant, false)
-	wantFields(t, s.Volume("data"), fields{"NodeId": s.bee})
-	wantEqual(t, copies.On(s.Volume("data"), s.ant) == nil, true) // the old file is orphaned
+	s.fence("ant", epochFenced)
+	wantFields(t, s.Volume("data"), fields{"NodeId": s.id("bee")})
+	wantEqual(t, copies.On(s.Volume("data"), s.id("ant")) == nil, true) // the old file is orphaned
 }
 
 func TestOnlyCopyThatIsOutdated(t *testing.T) {
 	recovery := &logv1.RecoverVolumeOp{Name: "data", From: "ant"}
-	alone := func(t *testing.T) copyFixture {
-		s := newCopyFixture(t)
+	alone := func(t *testing.T) *scene {
+		s := copiesScene(t)
 		s.proposeForData(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP})
 		return s
 	}
 
 	t.Run("can be recovered", func(t *testing.T) {
 		s := alone(t)
-		s.reportData(s.ant, goBackInTime)
+		s.reportData("ant", goBackInTime)
 		s.wantExplanation("'blixard volume recover data --from ant'")
 		s.accept(recovery)
 	})
 	t.Run("can't be recovered if it is from a catch-up", func(t *testing.T) {
 		s := alone(t)
-		s.reportData(s.ant, func(r *logv1.VolumeReport) {
+		s.reportData("ant", func(r *logv1.VolumeReport) {
 			goBackInTime(r)
 			r.Replication.Label.Partial = true
 		})
@@ -96,25 +96,25 @@ func TestOnlyCopyThatIsOutdated(t *testing.T) {
 }
 
 func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	confirm := func(count uint64) func(*logv1.VolumeReport) {
 		return func(r *logv1.VolumeReport) {
 			r.Replication.InSession = true
 			r.Replication.Label.Confirmed = &logv1.Checkpoint{Epoch: s.Volume("data").Replication.Epoch, Count: count}
 		}
 	}
-	s.reportData(s.ant, confirm(1))
+	s.reportData("ant", confirm(1))
 
-	inv, now := s.dataInventory(s.ant, confirm(2)), s.meta.LoggedTime
-	wantEqual(t, s.UnrecordedVolumesAt(s.ant, inv, now+uint64(time.Minute)) != nil, false)
-	wantEqual(t, s.UnrecordedVolumesAt(s.ant, inv, now+uint64(time.Hour)) != nil, true)
+	inv, now := s.dataInventory("ant", confirm(2)), s.meta.LoggedTime
+	wantEqual(t, s.UnrecordedVolumesAt(s.id("ant"), inv, now+uint64(time.Minute)) != nil, false)
+	wantEqual(t, s.UnrecordedVolumesAt(s.id("ant"), inv, now+uint64(time.Hour)) != nil, true)
 }
 
 func TestSlowMirrorIsReplaced(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	s.proposeForData(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP})
-	id := &logv1.CopyID{NodeId: s.bee, Copy: copies.On(s.Volume("data"), s.bee).Copy}
-	s.reportData(s.ant, func(r *logv1.VolumeReport) {
+	id := &logv1.CopyID{NodeId: s.id("bee"), Copy: copies.On(s.Volume("data"), s.id("bee")).Copy}
+	s.reportData("ant", func(r *logv1.VolumeReport) {
 		r.Replication.Progress = []*logv1.CopyProgress{{Id: id, Condition: logv1.CopyCondition_COPY_CONDITION_TOO_SLOW}}
 	})
 	s.wantExplanation("the copy of data on bee is too slow to catch up, and is replaced after 10m")
@@ -122,7 +122,7 @@ func TestSlowMirrorIsReplaced(t *testing.T) {
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.RepairCopiesOp{Volumes: []string{"data"}})
-	wantEqual(t, copies.On(s.Volume("data"), s.cat).GetMirror() != nil, true)
+	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror() != nil, true)
 }
 
 func TestRepairOfWriterRestartsOnlyRunningVM(t *testing.T) {
@@ -134,7 +134,7 @@ func TestRepairOfWriterRestartsOnlyRunningVM(t *testing.T) {
 		"a stopped VM stays stopped": {false, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newCopyFixture(t)
+			s := copiesScene(t)
 			s.accept(&logv1.VerifyVolumeOp{Name: "data"})
 			s.findDifference()
 			s.wantExplanation("'blixard volume repair data --from HOST'")

@@ -14,16 +14,12 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// copyFixture is a site with the further hosts cat and dog. The VM db has two copies of its disk root and
+// copiesScene returns the hosts ant, bee, cat and dog. The VM db has two copies of its disk root and
 // of the volume data. The VM runs on ant, and its mirrors are on bee.
-type copyFixture struct {
-	site
-	cat, dog uint64
-}
-
-func newCopyFixture(t *testing.T, changes ...func(*logv1.VMSpec)) copyFixture {
-	s := copyFixture{site: newSite(t)}
-	s.cat, s.dog = s.addHost("cat", sameQEMU), s.addHost("dog", sameQEMU)
+func copiesScene(t *testing.T, changes ...func(*logv1.VMSpec)) *scene {
+	s := equippedScene(t)
+	s.addHost("cat", sameQEMU)
+	s.addHost("dog", sameQEMU)
 	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 100}})
 	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
 	spec.Volumes, spec.Copies, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 2, 0
@@ -32,22 +28,20 @@ func newCopyFixture(t *testing.T, changes ...func(*logv1.VMSpec)) copyFixture {
 	}
 	s.runVM("db", spec)
 	s.runHosts()
-	s.reportRunning("db")
+	s.observe("db")
 	return s
 }
-
-func sameQEMU(h *logv1.HostFacts) { h.Hypervisors[0].Version, h.Hypervisors[1].Version = "0.1", "8.2" }
 
 func keyFor(name any) []byte { return fmt.Appendf(nil, "%32v", name) }
 
 // reportCopies reports that a host has carried out its orders. change returns the proposal of a writer, or nil.
-func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrder) *logv1.InSyncChange) (isNews bool) {
-	revision, orders := s.VolumeOrders(host)
-	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.Node(host).Host.VolumeSequence + 1}
+func (s *scene) reportCopies(host string, change func(*logv1.ReplicationOrder) *logv1.InSyncChange) (isNews bool) {
+	revision, orders := s.VolumeOrders(s.id(host))
+	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
 	for _, o := range orders {
 		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
 		if o.Replication != nil {
-			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(host)}
+			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id(host))}
 		}
 		if o.Replication.GetWriter() {
 			r.Replication.Change = change(o.Replication)
@@ -56,7 +50,7 @@ func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrd
 			inv.Volumes = append(inv.Volumes, r)
 		}
 	}
-	news := s.UnrecordedVolumes(host, inv)
+	news := s.UnrecordedVolumes(s.id(host), inv)
 	if news != nil {
 		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
 	}
@@ -64,7 +58,7 @@ func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrd
 }
 
 // nextChange returns what a session proposes, whose responding mirrors catch up at once.
-func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+func (s *scene) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 	c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
 	if len(o.SessionKey) == 0 {
 		return c
@@ -87,16 +81,16 @@ func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 }
 
 // runHosts lets the leader and the responding hosts work until nothing changes.
-func (s copyFixture) runHosts() {
+func (s *scene) runHosts() {
 	s.t.Helper()
 	for range 100 {
-		op := s.State.DueRepairs(s.meta.LoggedTime)
+		op := s.DueRepairs(s.meta.LoggedTime)
 		if op != nil {
 			s.apply(op)
 		}
 		busy := op != nil
 		for _, n := range slices.Collect(s.Nodes) {
-			busy = n.Host != nil && !isUnresponsive(n) && s.reportCopies(n.Id, s.nextChange) || busy
+			busy = n.Host != nil && !isUnresponsive(n) && s.reportCopies(n.Name, s.nextChange) || busy
 		}
 		if !busy {
 			return
@@ -106,11 +100,16 @@ func (s copyFixture) runHosts() {
 }
 
 // wantInSync checks the in-sync copies of each volume of db, and that the hosts reserve the space of all copies.
-func (s copyFixture) wantInSync(hosts ...uint64) {
+func (s *scene) wantInSync(hosts ...string) {
 	s.t.Helper()
+	var ids []uint64
+	for _, host := range hosts {
+		ids = append(ids, s.id(host))
+	}
+
 	reserved := map[uint64]int64{}
 	for _, h := range s.VM("db").Volumes {
-		wantEqual(s.t, fmt.Sprint(h.Volume, copies.InSyncHosts(s.Volume(h.Volume))), fmt.Sprint(h.Volume, hosts))
+		wantEqual(s.t, fmt.Sprint(h.Volume, copies.InSyncHosts(s.Volume(h.Volume))), fmt.Sprint(h.Volume, ids))
 		for id, mib := range copies.Reservations(s.Volume(h.Volume)) {
 			reserved[id] += mib
 		}
@@ -120,29 +119,29 @@ func (s copyFixture) wantInSync(hosts ...uint64) {
 	}
 }
 
-func (s copyFixture) explain() string {
+func (s *scene) explain() string {
 	e, _ := s.Explain("db", 0)
 	return e.Summary
 }
 
 func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
-	s := newCopyFixture(t)
-	s.wantInSync(s.ant, s.bee)
-	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.bee}, "Disks": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
+	s := copiesScene(t)
+	s.wantInSync("ant", "bee")
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("bee")}, "Disks": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
 	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
 
-	s.fenceHost(s.ant, false)
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+	s.fence("ant", epochFenced)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
 	wantEqual(t, s.wantAssigned("db").Volumes[1].Volume.Replication.Writer, true)
 	s.runHosts()
-	s.wantInSync(s.bee)
+	s.wantInSync("bee")
 	wantFields(t, s.VM("db"), fields{"CopyNodes": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_LONG})
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.PlaceOp{})
 	s.runHosts()
-	s.wantInSync(s.bee, s.cat)
-	wantEqual(t, copies.On(s.Volume("data"), s.ant).Removing, true)
+	s.wantInSync("bee", "cat")
+	wantEqual(t, copies.On(s.Volume("data"), s.id("ant")).Removing, true)
 }
 
 func TestOnlyTheSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
@@ -152,89 +151,88 @@ func TestOnlyTheSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
 		"another file":    func(c *logv1.InSyncChange) { c.Id.Copy++ },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newCopyFixture(t)
-			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+			s := copiesScene(t)
+			s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 				c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 				spoil(c)
 				return c
 			})
-			s.wantInSync(s.ant, s.bee)
+			s.wantInSync("ant", "bee")
 		})
 	}
 }
 
 func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	op := &logv1.RecoverVolumeOp{Name: "data", From: "bee"}
 	s.refuse(op, unmet, text.RecoverNeedless, "data", "bee", "ant")
-	s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+	s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 		return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 	})
-	s.fenceHost(s.ant, false)
+	s.fence("ant", epochFenced)
 	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
 	s.refuse(&logv1.RecoverVolumeOp{Name: "data", From: "cat"}, unmet, text.RecoverWithoutCopy, "data", "cat")
 
 	s.accept(op)
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant}) // the long lease has not ended
-	s.fenceHost(s.ant, true)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("ant")}) // the long lease has not ended
+	s.fence("ant", epochFencedLong)
 	s.apply(&logv1.PlaceOp{})
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
-	_, orders := s.VolumeOrders(s.ant)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
+	_, orders := s.VolumeOrders(s.id("ant"))
 	wantEqual(t, len(orders), 0) // the host keeps its files as orphaned disks
 	s.runHosts()
-	s.wantInSync(s.bee, s.cat)
+	s.wantInSync("bee", "cat")
 }
 
 func TestWaitingVMWithCopiesMovesWhenItsHostIsRemoved(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
-	s.fenceHost(s.ant, false)
-	s.fenceHost(s.ant, true)
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant})
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s.fence("ant", epochFenced, epochFencedLong)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("ant")})
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Run": true})
-	s.wantInSync(s.bee, s.cat)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee"), "Run": true})
+	s.wantInSync("bee", "cat")
 }
 
 func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	s.accept(&logv1.DrainOp{Name: "bee"})
-	s.wantInSync(s.ant, s.bee)
-	wantFields(t, copies.On(s.Volume("data"), s.bee), fields{"Mirror.Retiring": false})
-	wantEqual(t, s.Node(s.bee).Drain.Done, false)
+	s.wantInSync("ant", "bee")
+	wantFields(t, copies.On(s.Volume("data"), s.id("bee")), fields{"Mirror.Retiring": false})
+	wantEqual(t, s.node("bee").Drain.Done, false)
 	s.runHosts()
-	s.wantInSync(s.ant, s.cat)
-	wantEqual(t, s.Node(s.bee).Drain.Done, true)
+	s.wantInSync("ant", "cat")
+	wantEqual(t, s.node("bee").Drain.Done, true)
 	s.accept(&logv1.RemoveNodeOp{Name: "bee"})
 }
 
 func TestCopiesAvoidTheWritersZone(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 1 })
-	for id, zone := range map[uint64]string{s.ant: "a", s.bee: "a", s.cat: "a", s.dog: "b"} {
-		s.changeFacts(id, func(f *logv1.HostFacts) { f.Labels = map[string]string{"zone": zone} })
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 1 })
+	for id, zone := range map[uint64]string{s.id("ant"): "a", s.id("bee"): "a", s.id("cat"): "a", s.id("dog"): "b"} {
+		s.changeFacts(s.nameOf(id), fields{"Labels": map[string]string{"zone": zone}})
 	}
 	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: 2}})
 	wantEqual(t, s.wantAssigned("db").Volumes[1].From.GetName(), "root")
 	s.runHosts()
-	wantEqual(t, fmt.Sprint(s.VM("db").CopyNodes, s.VM("db").Disks), fmt.Sprint([]uint64{s.dog}, []int{}))
+	wantEqual(t, fmt.Sprint(s.VM("db").CopyNodes, s.VM("db").Disks), fmt.Sprint([]uint64{s.id("dog")}, []int{}))
 }
 
 func TestOwnVolumeIsDeletedWithItsVM(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	own := s.VM("db").Spec.Volumes[1].Volume
 	s.refuse(&logv1.GrowVolumeOp{Name: own, SizeMib: 20}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, own, "db")
 	s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200})
-	s.wantInSync(s.ant, s.bee)
+	s.wantInSync("ant", "bee")
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
-	s.fenceHost(s.ant, false)
+	s.fence("ant", epochFenced)
 	s.runHosts()
 	wantEqual(t, s.Volume(own).Deleting, true)
-	wantEqual(t, s.Volume("data").NodeId, s.bee)
+	wantEqual(t, s.Volume("data").NodeId, s.id("bee"))
 }
 
 func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 3}})
 	for name, want := range map[string]uint32{"plain": 2, "replaced": 0, "shared": 0} {
 		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
@@ -250,50 +248,49 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 }
 
 func TestLostWriterWithoutInSyncCopyIsNotPromoted(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
 	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
-	s.fenceHost(s.ant, false)
+	s.fence("ant", epochFenced)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true}) // db keeps the node's record until its long lease has ended
-	wantEqual(t, s.Volume("idle").NodeId, s.ant)
+	wantEqual(t, s.Volume("idle").NodeId, s.id("ant"))
 }
 
 func TestLostOwnVolumeCanBeGivenUp(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	spec := clone(s.VM("db").WrittenSpec)
 	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
 	s.accept(updateCmd("db", spec))
-	s.fenceHost(s.ant, false)
-	s.fenceHost(s.ant, true)
+	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.refuseInvalid(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"root"}}, "new_disks")
 	s.accept(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"late"}})
 	s.runHosts()
-	s.wantInSync(s.bee, s.cat)
+	s.wantInSync("bee", "cat")
 }
 
 func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
-	s := newCopyFixture(t)
-	revision, _ := s.VolumeOrders(s.bee)
+	s := copiesScene(t)
+	revision, _ := s.VolumeOrders(s.id("bee"))
 	other := &logv1.VolumeReport{Uid: s.Volume("data").Uid, Copy: 1}
 	for range 2 {
-		s.reportFrom(s.bee, &logv1.HostReportOp{Volumes: s.newsOf(s.bee, revision, other)})
-		revision, _ = s.VolumeOrders(s.bee)
+		s.reportFrom("bee", &logv1.HostReportOp{Volumes: s.newsOf("bee", revision, other)})
+		revision, _ = s.VolumeOrders(s.id("bee"))
 	}
-	wantEqual(t, copies.On(s.Volume("data"), s.bee), nil)
+	wantEqual(t, copies.On(s.Volume("data"), s.id("bee")), nil)
 }
 
-// newRestoringFixture returns a fixture whose VM has only its own disk, and was ordered back to a snapshot.
-func newRestoringFixture(t *testing.T) copyFixture {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Volumes = nil })
+// restoringScene returns a scene whose VM has only its own disk, and was ordered back to a snapshot.
+func restoringScene(t *testing.T) *scene {
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Volumes = nil })
 	s.takeSnapshot("snap", "db")
 	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
 	return s
 }
 
 func TestMirrorsStayOutOfSyncDuringARestore(t *testing.T) {
-	s := newRestoringFixture(t)
+	s := restoringScene(t)
 	mayReplace := func() bool {
-		return replica.MayReplace(s.assignmentFor(s.VM("db"), s.ant).Volumes[0].Volume.Replication)
+		return replica.MayReplace(s.assignmentFor(s.VM("db"), s.id("ant")).Volumes[0].Volume.Replication)
 	}
 	wantEqual(t, mayReplace(), false)
 	s.runHosts()
@@ -303,40 +300,40 @@ func TestMirrorsStayOutOfSyncDuringARestore(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "db", Run: true, Restart: true})
 	wantEqual(t, mayReplace(), false)
 	s.runHosts()
-	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.bee}})
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("bee")}})
 }
 
 func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
-	s := newRestoringFixture(t)
+	s := restoringScene(t)
 	s.loseWriter(s.VM("db").Volumes[0].Volume)
 	gone := observationOf(s.VM("db"), vmRunning)
 	gone.Removed = true
-	s.sendReport(s.ant, gone)
+	s.sendReport("ant", gone)
 	s.apply(&logv1.PlaceOp{})
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Restore": nil})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee"), "Restore": nil})
 }
 
 func TestCloneHasItsOwnCopies(t *testing.T) {
-	s := newRestoringFixture(t)
+	s := restoringScene(t)
 	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "twin"})
-	wantFields(t, s.Volume(s.VM("twin").Volumes[0].Volume), fields{"Owner": s.VM("twin").Uid, "NodeId": s.ant, "Spec.Copies": 2})
+	wantFields(t, s.Volume(s.VM("twin").Volumes[0].Volume), fields{"Owner": s.VM("twin").Uid, "NodeId": s.id("ant"), "Spec.Copies": 2})
 }
 
 // loseWriter reports that the writer's file of a volume has disappeared.
-func (s copyFixture) loseWriter(name string) {
+func (s *scene) loseWriter(name string) {
 	v := s.Volume(name)
-	s.reportFrom(v.NodeId, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+	s.reportFrom(s.nameOf(v.NodeId), &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
 		Revision: s.index, Sequence: s.Node(v.NodeId).Host.VolumeSequence + 1, Gone: []string{v.Uid},
 	}})
 }
 
 func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 	for _, isInSync := range []bool{true, false} {
-		s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+		s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
 		s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
 		s.runHosts()
 		if !isInSync {
-			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+			s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 				return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
 			})
 		}
@@ -344,49 +341,47 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 			wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
 			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 		}
-		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.bee)
+		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.id("bee"))
 		wantEqual(t, s.wantAssigned("db").Run, false)
 		host, o := s.sideObservation(s.VM("db"), true)
 		o.Phase, o.Reason, o.Message = logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped by its user"
-		s.sendReport(host, o)
+		s.sendReport(s.nameOf(host), o)
 		wantEqual(t, s.VM("db").Status.Message, text.StoppedForDisks.With("db"))
 		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
 		revision := s.VM("db").AssignmentRevision
 		s.runHosts()
-		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.ant, s.bee)
-		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.ant).Run, true)
+		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.id("ant"), s.id("bee"))
+		wantEqual(t, s.VM("db").Placement.NodeId == s.id("ant") && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.id("ant")).Run, true)
 	}
 }
 
 func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "plain", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 	spec := clone(s.VM("db").WrittenSpec)
 	spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: "plain", ReadOnly: true})
 	s.accept(updateCmd("db", spec))
-	s.fenceHost(s.ant, false)
-	s.fenceHost(s.ant, true)
+	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
-	wantValues(t, copies.InSyncHosts(s.Volume("data")), s.bee, s.cat)
+	wantValues(t, copies.InSyncHosts(s.Volume("data")), s.id("bee"), s.id("cat"))
 }
 
 func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 2}})
-	s.addHost("cat", func(h *logv1.HostFacts) {
-		h.Labels = map[string]string{"rootless": "yes"}
-		for _, v := range h.Hypervisors {
-			v.Capabilities = (placement.CapabilitiesOf(v) &^ vmspec.Copies).List()
-		}
-	})
+	hypervisors := defaultFacts().Hypervisors
+	for _, v := range hypervisors {
+		v.Capabilities = (placement.CapabilitiesOf(v) &^ vmspec.Copies).List()
+	}
+	s.addHost("cat", fields{"Labels": map[string]string{"rootless": "yes"}, "Hypervisors": hypervisors})
 	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
 	spec.OnHostLoss, spec.Require = 0, map[string]string{"rootless": "yes"}
 	wantFields(t, s.accept(createCmd("db", spec)).GetVm(), fields{"Spec.Copies": uint32(0), "Placement.Node": "cat"})
 }
 
 func TestUpdateOfAVMKeepsTheHigherNumberOfItsVolume(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
 	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
 	for _, step := range []struct{ vm, volume uint32 }{{1, 3}, {2, 3}, {1, 1}} {
 		s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: step.vm}})
@@ -398,35 +393,35 @@ func TestUpdateOfAVMKeepsTheHigherNumberOfItsVolume(t *testing.T) {
 }
 
 func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	spec := clone(s.VM("db").WrittenSpec)
 	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
 	s.accept(updateCmd("db", spec))
-	wantFields(t, s.State.ownVolume(s.VM("db"), "late"), fields{"Written": false, "NodeId": s.ant})
+	wantFields(t, s.ownVolume(s.VM("db"), "late"), fields{"Written": false, "NodeId": s.id("ant")})
 }
 
 func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
-	s.fenceHost(s.VM("db").CopyNodes[1], false)
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
+	s.fence(s.nameOf(s.VM("db").CopyNodes[1]), epochFenced)
 	s.runHosts()
 	got := s.explain()
 	if !strings.Contains(got, "only after 'blixard node confirm-off ant'") || !strings.Contains(got, "has 2 in-sync copies, and should have 3") {
 		t.Errorf("got %s", got)
 	}
-	s = newCopyFixture(t)
-	onlyVoter := slices.Values([]*logv1.Node{{Id: s.ant, Server: logv1.ServerState_SERVER_STATE_VOTER}})
-	site, vm := s.State.copySite(), s.VM("db")
+	s = copiesScene(t)
+	onlyVoter := slices.Values([]*logv1.Node{{Id: s.id("ant"), Server: logv1.ServerState_SERVER_STATE_VOTER}})
+	site, vm := s.copySite(), s.VM("db")
 	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; bee has all its data, but could not take over, "+
 		"because the servers have no quorum without ant")
 }
 
 func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	wantEqual(t, s.apply(&logv1.RemoveNodeOp{Name: "bee"}).GetError().GetReason(), text.NodeHasReplica.Name)
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 	s.runHosts()
 	mirror := s.Node(s.Volume("spare").Copies[0].NodeId)
-	s.fenceHost(mirror.Id, false)
+	s.fence(mirror.Name, epochFenced)
 	s.accept(&logv1.DeleteVolumeOp{Name: "spare"})
 	s.runHosts()
 	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
@@ -434,10 +429,10 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 
 // Seed 1288343: the space was offered only when the mirror was deleted too.
 func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 	s.runHosts()
-	tx := &tx{State: s.State.Freeze()}
+	tx := &tx{State: s.Freeze()}
 	tx.meta = clone(tx.meta)
 	tx.dropVolume(tx.Volume("spare"), copyNode(tx.NodeByName("cat")))
 	wantEqual(t, tx.meta.PlaceMore, true)
@@ -445,19 +440,19 @@ func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 
 // Seed 820925: a new disk without a host kept the other volume from its third copy.
 func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
-	s := newCopyFixture(t)
-	g, _ := s.State.groupOf(s.Volume("data"))
+	s := copiesScene(t)
+	g, _ := s.groupOf(s.Volume("data"))
 	more := clone(g.Volumes[0])
 	more.Spec.Copies = 3
 	g.Volumes = []*logv1.ClusterVolume{{Spec: more.Spec, Replication: &logv1.Replication{}}, more}
-	wantEqual(t, len(s.State.copySite().Plan(g)[1].Volume.Copies), 2)
+	wantEqual(t, len(s.copySite().Plan(g)[1].Volume.Copies), 2)
 }
 
 func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
 	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
-	wantEqual(t, len(slices.Collect(s.State.hostsForCopy(vm, 1, nil))) > 0, true)
+	wantEqual(t, len(slices.Collect(s.hostsForCopy(vm, 1, nil))) > 0, true)
 }
 
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
@@ -466,11 +461,11 @@ func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
 		spec.Copies, spec.OnHostLoss = copies, 0
 		return spec
 	}
-	s := newSite(t)
-	capacity := s.Node(s.ant).Host.Facts.Capacity.DiskMib
+	s := equippedScene(t)
+	capacity := s.node("ant").Host.Facts.Capacity.DiskMib
 	s.runVM("db", withSizes(1, capacity/3))
 	s.accept(updateCmd("db", withSizes(2, capacity/3))) // the files of the disks become those of the volumes
-	wantEqual(t, s.Node(s.ant).Host.Allocated.DiskMib, capacity/3*2)
+	wantEqual(t, s.node("ant").Host.Allocated.DiskMib, capacity/3*2)
 	wantEqual(t, s.request(updateCmd("db", withSizes(2, capacity*3/5))).GetError().GetReason(), text.NotEnoughDisk.Name)
 }
 
@@ -485,63 +480,63 @@ func TestUpdateDoesNotReuseSpaceOfRunningSpec(t *testing.T) {
 }
 
 func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	v := s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}}).GetVolume()
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	news := s.UnrecordedVolumes(s.ant, &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copy + 1}}})
+	news := s.UnrecordedVolumes(s.id("ant"), &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copy + 1}}})
 	wantEqual(t, slices.Contains(news.GetGone(), v.Uid), true)
 }
 
 func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
 	spec.Volumes, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 0
 	stop := func(name string) {
 		s.accept(&logv1.PowerOp{Name: name})
-		scene{s.fixture}.observe(name, fields{"Phase": logv1.Phase_PHASE_STOPPED})
+		s.observe(name, fields{"Phase": logv1.Phase_PHASE_STOPPED})
 	}
 	stop("db")
 	s.runVM("tool", spec)
 	stop("tool")
 	s.accept(&logv1.PowerOp{Name: "db", Run: true})
 	s.runHosts()
-	s.reportRunning("db")
+	s.observe("db")
 	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
 
-	s.fenceHost(s.ant, false)
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
-	s.fenceHost(s.ant, true)
-	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.ant, "Placement.NodeId": s.ant})
+	s.fence("ant", epochFenced)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
+	s.fence("ant", epochFencedLong)
+	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.id("ant"), "Placement.NodeId": s.id("ant")})
 }
 
 func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
-	s := newCopyFixture(t)
-	s.fenceHost(s.ant, false)
+	s := copiesScene(t)
+	s.fence("ant", epochFenced)
 	s.runHosts()
 	wantEqual(t, strings.Contains(s.explain(), "the copy of data on ant catches up when it is usable again, "+
 		"or is replaced after 10m if another host fits"), true)
 
 	s.setNextTime(s.meta.LoggedTime + 601e9)
 	s.apply(&logv1.PlaceOp{})
-	s.apply(s.State.DueRepairs(s.meta.LoggedTime))
+	s.apply(s.DueRepairs(s.meta.LoggedTime))
 	wantEqual(t, strings.Contains(s.explain(), "the copy of data on cat is not up to date yet; 'blixard volume list' shows the progress"), true)
 
 	s.runHosts()
 	wantEqual(t, strings.Contains(s.explain(), "cat can take over"), true)
-	scene{s.fixture}.editVM("db", fields{"Placement.TargetLease": logv1.LeaseClass_LEASE_CLASS_LONG})
+	s.editVM("db", fields{"Placement.TargetLease": logv1.LeaseClass_LEASE_CLASS_LONG})
 	wantEqual(t, strings.Contains(s.explain(), "cat has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off bee'"), true)
 }
 
 // changeInSyncCopies reports one change of the in-sync copies of one volume by the writer on ant. host is the mirror that it concerns.
-func (s copyFixture) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, host uint64) {
+func (s *scene) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, host string) {
 	v := s.Volume(volume)
-	o := s.State.replicationOrder(v, s.ant)
-	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: host, Copy: copies.On(v, host).Copy}}
-	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
-		Revision: s.index, Sequence: s.Node(s.ant).Host.VolumeSequence + 1,
+	o := s.replicationOrder(v, s.id("ant"))
+	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: s.id(host), Copy: copies.On(v, s.id(host)).Copy}}
+	s.reportFrom("ant", &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+		Revision: s.index, Sequence: s.node("ant").Host.VolumeSequence + 1,
 		Changed: []*logv1.VolumeReport{{
 			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, Copy: v.Copy,
-			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.ant), Change: change},
+			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id("ant")), Change: change},
 		}},
 	}})
 }
@@ -549,47 +544,45 @@ func (s copyFixture) changeInSyncCopies(volume string, kind logv1.InSyncChangeKi
 const addCopy, dropCopy = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
 
 func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	root := s.VM("db").Volumes[1].Volume
 	s.accept(&logv1.DrainOp{Name: "bee"})
-	s.reportCopies(s.cat, s.nextChange)
-	s.changeInSyncCopies(root, addCopy, s.cat)
-	wantValues(t, copies.InSyncHosts(s.Volume(root)), s.ant, s.bee, s.cat)
-	wantFields(t, copies.On(s.Volume(root), s.bee), fields{"Mirror.Retiring": false})
+	s.reportCopies("cat", s.nextChange)
+	s.changeInSyncCopies(root, addCopy, "cat")
+	wantValues(t, copies.InSyncHosts(s.Volume(root)), s.id("ant"), s.id("bee"), s.id("cat"))
+	wantFields(t, copies.On(s.Volume(root), s.id("bee")), fields{"Mirror.Retiring": false})
 	s.runHosts()
-	s.wantInSync(s.ant, s.cat)
+	s.wantInSync("ant", "cat")
 }
 
 func TestRecoveryKeepsACopyThatFellOutOfSyncLater(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
-	s.changeInSyncCopies("data", dropCopy, s.bee)
-	s.changeInSyncCopies("data", dropCopy, s.cat)
-	s.fenceHost(s.ant, false)
-	s.fenceHost(s.ant, true)
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s.changeInSyncCopies("data", dropCopy, "bee")
+	s.changeInSyncCopies("data", dropCopy, "cat")
+	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
-	wantEqual(t, s.Volume("data").NodeId, s.bee)
-	wantEqual(t, copies.On(s.Volume("data"), s.cat).GetMirror().GetMade(), false)
+	wantEqual(t, s.Volume("data").NodeId, s.id("bee"))
+	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror().GetMade(), false)
 }
 
 func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	root := s.VM("db").Volumes[1].Volume
-	s.changeInSyncCopies(root, dropCopy, s.bee)
-	s.fenceHost(s.ant, false)
+	s.changeInSyncCopies(root, dropCopy, "bee")
+	s.fence("ant", epochFenced)
 	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover "+root+" --from bee"), true)
 	s.accept(&logv1.RecoverVolumeOp{Name: root, From: "bee"})
-	s.fenceHost(s.ant, true)
+	s.fence("ant", epochFencedLong)
 	s.runHosts()
 	s.apply(&logv1.PlaceOp{})
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
 }
 
 func TestInSyncCopiesOnDifferentHostsAreCollected(t *testing.T) {
-	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
-	s.changeInSyncCopies("data", dropCopy, s.bee)
-	s.changeInSyncCopies(s.VM("db").Volumes[1].Volume, dropCopy, s.cat)
-	s.fenceHost(s.ant, false)
-	s.fenceHost(s.ant, true)
+	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s.changeInSyncCopies("data", dropCopy, "bee")
+	s.changeInSyncCopies(s.VM("db").Volumes[1].Volume, dropCopy, "cat")
+	s.fence("ant", epochFenced, epochFencedLong)
 	wantEqual(t, strings.Contains(s.explain(), "each disk has an in-sync copy, but no host has them all; "+
 		"'blixard cluster remove ant --lost' collects them on one host"), true)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
@@ -600,12 +593,12 @@ func TestInSyncCopiesOnDifferentHostsAreCollected(t *testing.T) {
 }
 
 func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
-	s := newCopyFixture(t)
-	v, sc := s.Volume("data"), scene{s.fixture}
-	sc.editVM("db", fields{"Deallocated": true, "Run": false, "Placement.NodeId": s.cat})
-	wantEqual(t, s.State.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), false)
-	sc.editVM("db", fields{"Placement.NodeId": s.ant})
-	wantEqual(t, s.State.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), true)
+	s := copiesScene(t)
+	v := s.Volume("data")
+	s.editVM("db", fields{"Deallocated": true, "Run": false, "Placement.NodeId": s.id("cat")})
+	wantEqual(t, s.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), false)
+	s.editVM("db", fields{"Placement.NodeId": s.id("ant")})
+	wantEqual(t, s.isOpenByOther(v, &logv1.VM{Uid: "waiting"}), true)
 }
 
 // Seed 1334087: a lost host without a file of the volume took the place of a copy.
@@ -614,14 +607,14 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		otherCopies    uint32
 		isCopiedBefore bool
 	}{{0, false}, {0, true}, {2, false}} {
-		s := newCopyFixture(t)
+		s := copiesScene(t)
 		s.accept(&logv1.CreateVolumeOp{Name: "other", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 		if s.runHosts(); c.isCopiedBefore {
 			s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 			s.runHosts()
 		}
-		if s.fenceHost(s.dog, false); c.otherCopies > 0 { // too late: only dog has the data
+		if s.fence("dog", epochFenced); c.otherCopies > 0 { // too late: only dog has the data
 			s.accept(&logv1.SetCopiesOp{Name: "other", Copies: c.otherCopies})
 		}
 		s.runHosts()
@@ -635,7 +628,7 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		s.runHosts()
 		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)
 
-		s.bootHost(s.dog)
+		s.bootHost("dog")
 		s.runHosts()
 		wantEqual(t, s.Volume("mirrored").NodeId, s.Volume("other").NodeId)
 		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)

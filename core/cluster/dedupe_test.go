@@ -22,10 +22,10 @@ const (
 const dedupeWindow = 600 * 1e9
 
 // requestAs sends a request of a user under an id, and returns the code of the answer.
-func (d *driver) requestAs(user, id string, cmd *logv1.Command) logv1.ErrorCode {
+func (s *scene) requestAs(user, id string, cmd *logv1.Command) logv1.ErrorCode {
 	cmd = proto.CloneOf(cmd)
 	cmd.Principal, cmd.RequestId = user, id
-	return d.applyNext(cmd).GetError().GetCode()
+	return s.apply(cmd).GetError().GetCode()
 }
 
 func idOf(revision uint64, n int) string { return fmt.Sprintf("%d-%032x", revision, n) }
@@ -46,19 +46,19 @@ func TestRequestRevision(t *testing.T) {
 }
 
 func TestForgottenRequestIsRefused(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	id := idOf(d.Revision(), 1)
-	d.requestAs("ann", id, createOp("a", 64, 1))
-	d.now += 2 * dedupeWindow
-	d.requestAs("ben", idOf(d.Revision(), 2), createOp("b", 64, 1)) // expires the first answer
-	if code := d.requestAs("ann", id, createOp("a", 64, 1)); code != expired {
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	id := idOf(s.Revision(), 1)
+	s.requestAs("ann", id, createOp("a", 64, 1))
+	s.now += 2 * dedupeWindow
+	s.requestAs("ben", idOf(s.Revision(), 2), createOp("b", 64, 1)) // expires the first answer
+	if code := s.requestAs("ann", id, createOp("a", 64, 1)); code != expired {
 		t.Errorf("a late duplicate got %v", code)
 	}
-	if code := d.requestAs("ann", idOf(d.Revision(), 3), createOp("c", 64, 1)); code != unset {
+	if code := s.requestAs("ann", idOf(s.Revision(), 3), createOp("c", 64, 1)); code != unset {
 		t.Errorf("a new request got %v", code)
 	}
-	if code := d.requestAs("ben", idOf(1, 4), createOp("d", 64, 1)); code != unset {
+	if code := s.requestAs("ben", idOf(1, 4), createOp("d", 64, 1)); code != unset {
 		t.Errorf("a request of another user, who has no floor, got %v", code)
 	}
 }
@@ -66,61 +66,61 @@ func TestForgottenRequestIsRefused(t *testing.T) {
 // A client may send a refused request again with a new id. Duplicates of the refused
 // one can arrive at any time later, also when the log has reached their revision.
 func TestRefusedRequestIsNeverExecuted(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	ahead := idOf(d.Revision()+20, 1)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	ahead := idOf(s.Revision()+20, 1)
 	for range 40 {
-		if code := d.requestAs("ann", ahead, createOp("a", 64, 1)); code != expired {
-			t.Fatalf("at %d, a request with id %s got %v", d.Revision(), ahead, code)
+		if code := s.requestAs("ann", ahead, createOp("a", 64, 1)); code != expired {
+			t.Fatalf("at %d, a request with id %s got %v", s.Revision(), ahead, code)
 		}
-		d.now += dedupeWindow // each answer is forgotten, or renewed
+		s.now += dedupeWindow // each answer is forgotten, or renewed
 	}
-	if code := d.requestAs("ann", idOf(d.Revision(), 2), createOp("a", 64, 1)); code != unset {
+	if code := s.requestAs("ann", idOf(s.Revision(), 2), createOp("a", 64, 1)); code != unset {
 		t.Errorf("the same request with a new id got %v", code)
 	}
 }
 
 func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	known, unknown := idOf(d.Revision(), 1), idOf(d.Revision(), 2)
-	d.requestAs("ann", known, createOp("a", 64, 1))
-	d.index += RestoreGap
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	known, unknown := idOf(s.Revision(), 1), idOf(s.Revision(), 2)
+	s.requestAs("ann", known, createOp("a", 64, 1))
+	s.index += RestoreGap
+	s.apply(&logv1.RestoreOp{
 		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, Level: 1},
-	}}})
-	if code := d.requestAs("ann", known, createOp("a", 64, 1)); code != unset {
+	})
+	if code := s.requestAs("ann", known, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry that the backup has an answer for got %v", code)
 	}
-	if code := d.requestAs("ann", unknown, createOp("b", 64, 1)); code != expired {
+	if code := s.requestAs("ann", unknown, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a request from before the restore got %v", code)
 	}
-	if code := d.requestAs("ann", idOf(d.Revision(), 3), createOp("b", 64, 1)); code != unset {
+	if code := s.requestAs("ann", idOf(s.Revision(), 3), createOp("b", 64, 1)); code != unset {
 		t.Errorf("a request from after the restore got %v", code)
 	}
 }
 
 func TestBusyUserForgetsOwnAnswers(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	wantEqual(t, d.retention.Answers, 200_000)
-	d.retention.Answers = 40
-	quiet := idOf(d.Revision(), 1)
-	d.requestAs("quiet", quiet, createOp("a", 64, 1))
-	busy := idOf(d.Revision(), 2)
-	d.requestAs("busy", busy, createOp("b", 64, 1))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	wantEqual(t, s.retention.Answers, 200_000)
+	s.retention.Answers = 40
+	quiet := idOf(s.Revision(), 1)
+	s.requestAs("quiet", quiet, createOp("a", 64, 1))
+	busy := idOf(s.Revision(), 2)
+	s.requestAs("busy", busy, createOp("b", 64, 1))
 	refused := &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "none"}}}
-	for i := range d.retention.Answers {
-		d.now -= 1e9 - 1 // all within the window
-		d.requestAs("busy", idOf(d.Revision(), i+10), refused)
+	for i := range s.retention.Answers {
+		s.now -= 1e9 - 1 // all within the window
+		s.requestAs("busy", idOf(s.Revision(), i+10), refused)
 	}
-	if code := d.requestAs("quiet", quiet, createOp("a", 64, 1)); code != unset {
+	if code := s.requestAs("quiet", quiet, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry of the quiet user got %v", code)
 	}
-	if code := d.requestAs("busy", busy, createOp("b", 64, 1)); code != expired {
+	if code := s.requestAs("busy", busy, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a retry of the busy user's first request got %v", code)
 	}
-	if n := d.idx.AnswersByAge.Len(); n > d.retention.Answers+2 {
+	if n := s.idx.AnswersByAge.Len(); n > s.retention.Answers+2 {
 		t.Errorf("%d answers are remembered", n)
 	}
 }
@@ -136,38 +136,38 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 			executed     bool
 			arrived      bool
 		}
-		d := newDriver()
-		d.known.tampered = true
-		d.bootHost(FirstID)
+		s := singleNodeScene(t)
+		s.known.tampered = true
+		s.bootHost("n1")
 		var all []*request
 		for i := range rapid.IntRange(1, 80).Draw(t, "steps") {
-			d.now += uint64(rapid.SampledFrom([]int{0, 0, 0, 1, 200, 700}).Draw(t, "seconds")) * 1e9
+			s.now += uint64(rapid.SampledFrom([]int{0, 0, 0, 1, 200, 700}).Draw(t, "seconds")) * 1e9
 			if len(all) == 0 || rapid.Bool().Draw(t, "new") {
 				user := rapid.SampledFrom([]string{"ann", "ben", "faulty"}).Draw(t, "user")
 				ahead := 0
 				if user == "faulty" {
 					ahead = rapid.IntRange(-30, 30).Draw(t, "ahead")
 				}
-				revision := uint64(max(0, int(d.Revision())+ahead))
+				revision := uint64(max(0, int(s.Revision())+ahead))
 				all = append(all, &request{
-					user: user, id: idOf(revision, i), vm: fmt.Sprint("vm", i), made: d.now,
+					user: user, id: idOf(revision, i), vm: fmt.Sprint("vm", i), made: s.now,
 				})
 			}
 			r := rapid.SampledFrom(all).Draw(t, "request")
-			fresh := !r.arrived && r.user != "faulty" && d.now-r.made < dedupeWindow/2
-			before := d.VM(r.vm)
-			code := d.requestAs(r.user, r.id, createOp(r.vm, 64, 1))
-			switch now := d.VM(r.vm); {
+			fresh := !r.arrived && r.user != "faulty" && s.now-r.made < dedupeWindow/2
+			before := s.VM(r.vm)
+			code := s.requestAs(r.user, r.id, createOp(r.vm, 64, 1))
+			switch now := s.VM(r.vm); {
 			case before == nil && now != nil && r.executed:
 				t.Fatalf("%s was executed twice", r.id)
 			case before == nil && now != nil:
 				r.executed = true
 			case fresh:
-				t.Fatalf("%s, which is new, got %v at %d", r.id, code, d.Revision())
+				t.Fatalf("%s, which is new, got %v at %d", r.id, code, s.Revision())
 			}
 			r.arrived = true
 			if r.executed && rapid.Bool().Draw(t, "remove") { // so that a second execution is seen
-				d.lastTx().deleteRecord(vmKey(r.vm))
+				s.lastTx().deleteRecord(vmKey(r.vm))
 			}
 		}
 	})
@@ -175,7 +175,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 
 func TestRetryGetsTheStoredAnswerUntilTheWindowEnds(t *testing.T) {
 	for _, op := range []proto.Message{volumeOp("data", 5, ""), &logv1.DeleteVMOp{Name: "none"}} {
-		s := newSite(t)
+		s := equippedScene(t)
 		cmd := commandOf(op)
 		cmd.PayloadHash = []byte("first")
 		first := s.request(cmd)
@@ -192,7 +192,7 @@ func TestRetryGetsTheStoredAnswerUntilTheWindowEnds(t *testing.T) {
 }
 
 func TestRevisionOfARequestLiesBetweenFloorAndEntry(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	send := func(id string) *logv1.Error {
 		return s.apply(&logv1.Command{Principal: "ann", RequestId: id, Op: commandOf(&logv1.PlaceOp{}).Op}).Error
 	}
@@ -212,7 +212,7 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 		revision, floor uint64
 		evicted         bool
 	}{{150, 200, false}, {205, 206, false}, {209, 210, false}, {210, 0, false}, {209, 210, true}} {
-		s := newSite(t)
+		s := equippedScene(t)
 		s.index = 199
 		cmd := &logv1.Command{Principal: "ann", RequestId: idOf(c.revision, 1)}
 		s.apply(cmd)
@@ -232,7 +232,7 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 }
 
 func TestFloorNeverFalls(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	place, ahead := commandOf(&logv1.PlaceOp{}), idOf(s.index+10, 1)
 	s.requestAs("ann", ahead, place)
 	s.requestAs("ann", idOf(s.index, 2), place)
@@ -241,16 +241,16 @@ func TestFloorNeverFalls(t *testing.T) {
 }
 
 func TestBusiestUserLosesExactlyTheOldestAnswer(t *testing.T) {
-	f := newFixture(t)
-	f.retention.Answers = 5
+	s := newScene(t)
+	s.retention.Answers = 5
 	var sent []*logv1.Command
 	for i, user := range []string{"ann", "cy", "bob", "cy", "bob", "bob"} {
-		sent = append(sent, &logv1.Command{Principal: user, RequestId: idOf(f.index, i)})
-		f.apply(sent[i])
+		sent = append(sent, &logv1.Command{Principal: user, RequestId: idOf(s.index, i)})
+		s.apply(sent[i])
 	}
-	f.apply(&logv1.PlaceOp{})
+	s.apply(&logv1.PlaceOp{})
 	for i, cmd := range sent {
-		wantEqual(t, f.recallAnswer(cmd) == nil, i == 2)
+		wantEqual(t, s.recallAnswer(cmd) == nil, i == 2)
 	}
 }
 
@@ -262,42 +262,42 @@ func TestSplitDedupeKeyAcceptsDamagedKeys(t *testing.T) {
 }
 
 func TestOneEntryDropsAllAnswersAboveTheLimit(t *testing.T) {
-	f := newFixture(t)
+	s := newScene(t)
 	for i := range 100 {
-		f.apply(&logv1.Command{Principal: "ann", RequestId: idOf(f.index, i)})
+		s.apply(&logv1.Command{Principal: "ann", RequestId: idOf(s.index, i)})
 	}
-	f.retention.Answers = 5
-	f.apply(&logv1.PlaceOp{})
-	wantEqual(t, f.answerCount, 5)
+	s.retention.Answers = 5
+	s.apply(&logv1.PlaceOp{})
+	wantEqual(t, s.answerCount, 5)
 }
 
 func TestRepeatedCreateGetsItsSpecsFromTheRequest(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	create := createOp("a", 64, 1)
-	create.Principal, create.RequestId = "ann", idOf(d.Revision(), 1)
-	first := proto.CloneOf(d.applyNext(proto.CloneOf(create)))
+	create.Principal, create.RequestId = "ann", idOf(s.Revision(), 1)
+	first := proto.CloneOf(s.apply(proto.CloneOf(create)))
 	copies := 0
-	d.Records(func(_ string, value []byte) { copies += bytes.Count(value, []byte("/bin/true")) })
+	s.Records(func(_ string, value []byte) { copies += bytes.Count(value, []byte("/bin/true")) })
 	if copies != 1 {
 		t.Errorf("the state has %d copies of the program's name, want one", copies)
 	}
-	d.applyNext(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	if again := d.applyNext(create); first.GetVm().GetSpec().GetProcess() == nil || !proto.Equal(again, first) {
+	s.apply(&logv1.DeleteVMOp{Name: "a"})
+	if again := s.apply(create); first.GetVm().GetSpec().GetProcess() == nil || !proto.Equal(again, first) {
 		t.Errorf("got %v, want %v", again, first)
 	}
 }
 
 // The limit is a tenth above the measured cost.
 func TestPlacementStaysCheap(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	n := 0
 	allocations := testing.AllocsPerRun(3, func() {
 		n++
 		cmd := createOp(fmt.Sprint("vm", n), 32, 1)
-		cmd.RequestId = idOf(d.Revision(), n)
-		if d.Apply(d.Revision()+1, 1, cmd).GetVm().GetPlacement() == nil {
+		cmd.RequestId = idOf(s.Revision(), n)
+		if s.Apply(s.Revision()+1, 1, cmd).GetVm().GetPlacement() == nil {
 			t.Fatal("the VM was not placed")
 		}
 	})
@@ -307,7 +307,7 @@ func TestPlacementStaysCheap(t *testing.T) {
 }
 
 func TestFutureRefusalsAreDisplacedLast(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.retention.Answers = 0
 	for i := range s.retention.FutureRefusals + 1 {
 		s.apply(&logv1.Command{Principal: "ann", RequestId: idOf(9000+uint64(i), 1)})

@@ -25,9 +25,9 @@ func withDevices(spec *logv1.VMSpec, needs ...string) *logv1.VMSpec {
 // A device belongs to one VM from its placement. The device is released when the VM is deleted, or
 // runs with a spec that no longer needs it.
 func TestDevicesArePlaced(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	has := func(vm string) (list []string) {
-		for _, x := range d.VM(vm).GetPlacement().GetDevices() {
+		for _, x := range s.VM(vm).GetPlacement().GetDevices() {
 			list = append(list, x.Address)
 		}
 		return list
@@ -39,25 +39,25 @@ func TestDevicesArePlaced(t *testing.T) {
 		}
 	}
 	create := func(vm string, needs ...string) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
+		return s.request(&logv1.CreateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}).GetError()
 	}
 	update := func(vm string, needs ...string) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
+		return s.request(&logv1.UpdateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}).GetError()
 	}
 	declare := func(addresses ...string) {
-		f := clone(d.Node(1).Host.Facts)
+		f := clone(s.Node(1).Host.Facts)
 		f.Devices = nil
 		for _, a := range addresses {
 			kind, address, _ := strings.Cut(a, "=")
 			f.Devices = append(f.Devices, &logv1.Device{Kind: kind, Address: address})
 		}
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	}
 	if err := create("none", "gpu=1"); err != nil {
 		t.Fatal(err)
 	}
 	want("none")
-	if x, _ := d.Explain("none", 0); x.Verdicts[0].Reasons[0] != "has 0 free devices of the kind gpu, and 1 are needed" {
+	if x, _ := s.Explain("none", 0); x.Verdicts[0].Reasons[0] != "has 0 free devices of the kind gpu, and 1 are needed" {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
@@ -69,7 +69,7 @@ func TestDevicesArePlaced(t *testing.T) {
 	}
 	want("two", "0000:02:00.0", "0000:03:00.0", "0000:04:00.0")
 	want("more")
-	if x, _ := d.Explain("two", 0); !x.Verdicts[0].Fits {
+	if x, _ := s.Explain("two", 0); !x.Verdicts[0].Fits {
 		t.Error("its own devices are in its way: ", x.Verdicts[0].Reasons)
 	}
 	if err := update("none", "gpu=2"); err == nil || !strings.Contains(err.Message, "has 1 free devices of the kind gpu, and 2 are needed") {
@@ -82,24 +82,24 @@ func TestDevicesArePlaced(t *testing.T) {
 	}
 	want("two", "0000:03:00.0", "0000:02:00.0", "0000:04:00.0")
 	want("more")
-	if a := d.assignmentFor(d.VM("two"), 1); len(a.Devices) != 1 || a.Devices[0].Address != "0000:03:00.0" {
+	if a := s.assignmentFor(s.VM("two"), 1); len(a.Devices) != 1 || a.Devices[0].Address != "0000:03:00.0" {
 		t.Error(a.Devices)
 	}
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0") // a shorter list of devices takes none from a VM
-	o := observationOf(d.VM("two"), logv1.Phase_PHASE_RUNNING)
+	o := observationOf(s.VM("two"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 2
-	d.sendReport(1, o)
+	s.sendReport("n1", o)
 	want("two", "0000:03:00.0")
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
 	want("more", "0000:04:00.0")
-	if why, _ := d.whyNotLive(d.VM("more")); !strings.Contains(text.Sentence(why), "PCI devices") {
+	if why, _ := s.whyNotLive(s.VM("more")); !strings.Contains(text.Sentence(why), "PCI devices") {
 		t.Errorf("a VM with a device goes live: %q", why)
 	}
 	for _, vm := range []string{"none", "two", "more"} {
-		d.deleteAndAck(vm)
+		s.deleteAndAck(vm)
 	}
-	if d.idx.DeviceOwners.Len() != 0 {
-		t.Errorf("%d devices are left", d.idx.DeviceOwners.Len())
+	if s.idx.DeviceOwners.Len() != 0 {
+		t.Errorf("%d devices are left", s.idx.DeviceOwners.Len())
 	}
 
 	for needs, want := range map[string]string{
@@ -133,10 +133,10 @@ func TestNeededDevicesCountEachAddressOnce(t *testing.T) {
 }
 
 func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	gpu1, gpu2, nic := &logv1.Device{Kind: "gpu", Address: "0000:01:00.0"}, &logv1.Device{Kind: "gpu", Address: "0000:02:00.0"}, &logv1.Device{Kind: "nic", Address: "0000:03:00.0"}
-	for _, host := range []uint64{s.ant, s.bee} {
-		s.changeFacts(host, func(f *logv1.HostFacts) { f.Devices = []*logv1.Device{gpu1, gpu1, gpu2, nic} })
+	for _, host := range []uint64{s.id("ant"), s.id("bee")} {
+		s.changeFacts(s.nameOf(host), fields{"Devices": []*logv1.Device{gpu1, gpu1, gpu2, nic}})
 	}
 	vm := s.runVM("web", withDevices(imageSpec(), "nic", "gpu"))
 	count := func(host uint64, uid string) int {
@@ -144,9 +144,9 @@ func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {
 		s.countDevices(h, s.specNeed(vm.Spec), uid)
 		return h.Devices["gpu"]
 	}
-	wantValues(t, []int{count(s.ant, vm.Uid), count(s.ant, ""), count(s.bee, vm.Uid)}, 2, 1, 2)
+	wantValues(t, []int{count(s.id("ant"), vm.Uid), count(s.id("ant"), ""), count(s.id("bee"), vm.Uid)}, 2, 1, 2)
 	wantList(t, s.accept(updateCmd("web", withDevices(imageSpec(), "gpu=2"))).GetVm().Placement.Devices, gpu1, gpu2, nic)
 	wantList(t, s.wantAssigned("web").Devices, gpu1, gpu2)
-	s.reportRunning("web")
-	wantList(t, s.freeDevices(s.Node(s.ant), "nic"), nic)
+	s.observe("web")
+	wantList(t, s.freeDevices(s.node("ant"), "nic"), nic)
 }

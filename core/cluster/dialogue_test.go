@@ -21,16 +21,24 @@ func TestDialogues(t *testing.T) {
 		if strings.Contains(path, "rapid") {
 			return
 		}
-		d := newDriver()
-		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return d.runLine(t, td) })
+		s := dialogueScene(t)
+		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return s.runLine(t, td) })
 	})
+}
+
+// dialogueScene returns a scene whose wall time changes only by the command "clock".
+func dialogueScene(t *testing.T) *scene {
+	s := singleNodeScene(t)
+	s.wall = 0
+	s.wallStopped = true
+	return s
 }
 
 // replayDialogue runs a dialogue without comparing its output.
 func replayDialogue(t *testing.T, path string) {
-	d := newDriver()
+	s := dialogueScene(t)
 	datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string {
-		d.runLine(t, td)
+		s.runLine(t, td)
 		return td.Expected
 	})
 }
@@ -47,9 +55,9 @@ func stringArg(td *datadriven.TestData, key, otherwise string) string {
 	return otherwise
 }
 
-func (d *driver) nodesNamed(names []string) (list []*logv1.Node) {
+func (s *scene) nodesNamed(names []string) (list []*logv1.Node) {
 	for _, n := range names {
-		list = append(list, d.NodeByName(n))
+		list = append(list, s.NodeByName(n))
 	}
 	return list
 }
@@ -71,7 +79,7 @@ func parseLabels(s string) map[string]string {
 	return m
 }
 
-func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
+func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 	name := ""
 	if len(td.CmdArgs) > 0 {
 		name = td.CmdArgs[0].Key
@@ -79,14 +87,14 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 	var resp *logv1.Response
 	switch td.Cmd {
 	case "host": // add a host if necessary, and boot it
-		if d.NodeByName(name) == nil {
-			resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: stringArg(td, "server", "") != "", Level: 1}}})
+		if s.NodeByName(name) == nil {
+			resp = s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: stringArg(td, "server", "") != "", Level: 1})
 		}
 		f := defaultFacts()
 		f.Capacity = &logv1.Resources{Vcpus: uint32(numberArg(td, "vcpus", 4)), MemoryMib: numberArg(td, "memory", 4096), DiskMib: 10000}
 		f.Labels = parseLabels(stringArg(td, "labels", ""))
-		n := d.NodeByName(name)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: stringArg(td, "boot", "b"), Epoch: n.Host.Epoch, Facts: f}}})
+		n := s.NodeByName(name)
+		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: stringArg(td, "boot", "b"), Epoch: n.Host.Epoch, Facts: f})
 	case "create":
 		cmd := createOp(name, numberArg(td, "memory", 512), 1)
 		spec := cmd.GetCreateVm().Spec
@@ -101,73 +109,73 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 		if stringArg(td, "wait", "") != "" {
 			spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		}
-		resp = d.sendRequest(cmd)
+		resp = s.request(cmd)
 	case "delete":
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
+		resp = s.request(&logv1.DeleteVMOp{Name: name})
 	case "stop", "start":
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: td.Cmd == "start"}}})
+		resp = s.request(&logv1.PowerOp{Name: name, Run: td.Cmd == "start"})
 	case "cordon", "uncordon":
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: td.Cmd == "cordon"}}})
+		resp = s.request(&logv1.CordonOp{Name: name, Cordoned: td.Cmd == "cordon"})
 	case "drain":
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
+		resp = s.request(&logv1.DrainOp{
 			Name: name, Parallel: uint32(numberArg(td, "parallel", 0)), StopLocal: stringArg(td, "stop-local", "") != "",
-		}}})
+		})
 	case "restore":
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: name}}})
+		resp = s.request(&logv1.RestoreNodeOp{Name: name})
 	case "moves": // the plan of a drain
 		out := ""
-		for _, m := range d.DrainMoves(stringArg(td, "stop-local", "") != "", d.nodesNamed(append([]string{name}, strings.FieldsFunc(stringArg(td, "also", ""), func(r rune) bool { return r == ',' })...))...) {
+		for _, m := range s.DrainMoves(stringArg(td, "stop-local", "") != "", s.nodesNamed(append([]string{name}, strings.FieldsFunc(stringArg(td, "also", ""), func(r rune) bool { return r == ',' })...))...) {
 			out += fmt.Sprintf("%s: %s %s: %s\n", m.Vm, strings.TrimPrefix(m.Step.String(), "DRAIN_STEP_"), m.Node, m.Message)
 		}
-		n := d.NodeByName(name)
+		n := s.NodeByName(name)
 		return out + fmt.Sprintf("moved %d, done %t, cordoned %t\n", n.GetDrain().GetMoved(), n.GetDrain().GetDone(), n.Cordoned)
 	case "stopped", "exited", "stopping": // reported by the VM's host
-		vm := d.VM(name)
+		vm := s.VM(name)
 		o := observationOf(vm, map[string]logv1.Phase{"stopped": 7, "exited": 7, "stopping": 10}[td.Cmd])
 		o.Finished = td.Cmd == "exited"
-		d.sendReport(vm.Placement.NodeId, o)
+		s.sendReport(s.nameOf(vm.Placement.NodeId), o)
 	case "removed", "running":
-		vm := d.VM(name)
+		vm := s.VM(name)
 		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 		o.Removed = td.Cmd == "removed"
-		d.sendReport(vm.Placement.NodeId, o)
+		s.sendReport(s.nameOf(vm.Placement.NodeId), o)
 	case "fence":
-		n := d.NodeByName(name)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6, NodeId: n.Id, Epoch: n.Host.Epoch, Term: d.term, Long: stringArg(td, "long", "") != "", Off: stringArg(td, "off", "") != ""}}})
+		n := s.NodeByName(name)
+		s.apply(&logv1.FenceOp{WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6, NodeId: n.Id, Epoch: n.Host.Epoch, Term: s.term, Long: stringArg(td, "long", "") != "", Off: stringArg(td, "off", "") != ""})
 	case "settings":
-		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{
+		resp = s.request(&logv1.SetSettingsOp{Settings: &logv1.Settings{
 			LeaseMs: uint32(numberArg(td, "lease", 0)), RenewMs: uint32(numberArg(td, "renew", 0)), LongLeaseMs: uint32(numberArg(td, "long", 0)),
 			VcpuOvercommitMilli: uint32(numberArg(td, "overcommit", 0)), Level: uint32(numberArg(td, "level", 0)),
-		}}}})
+		}})
 	case "restore-cluster": // from a fresh backup, on the named node
 		var file bytes.Buffer
-		if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
+		if err := s.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
 			t.Fatal(err)
 		}
-		_, s, err := ReadBackup(&file)
+		_, state, err := ReadBackup(&file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.State, d.index, d.term = s, d.index+RestoreGap-1, d.term+1
-		resp = d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+		s.State, s.index, s.term = state, s.index+RestoreGap-1, s.term+1
+		resp = s.apply(&logv1.RestoreOp{
 			HostsOff: stringArg(td, "hosts-off", "") != "", NodeId: numberArg(td, "id", 0),
 			Node: &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, Level: 1},
-		}}})
-		d.index++
+		})
+		s.index++
 		id := resp.GetNode().GetId()
-		d.Reconfigure(d.index, d.term, []uint64{id}, nil, nil)
+		s.Reconfigure(s.index, s.term, []uint64{id}, nil, nil)
 	case "settle":
-		resp = d.applyNext(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: d.term, WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6}}})
+		resp = s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6})
 	case "readmit":
 		id := numberArg(td, "id", 0)
-		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+		resp = s.request(&logv1.ReadmitOp{
 			NodeId: id, Generation: numberArg(td, "generation", 1),
 			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: stringArg(td, "server", "") != "", Host: true, Level: 1},
-		}}})
+		})
 	case "found": // a host reports that it has these VMs, of the incarnation with that index
-		op := &logv1.FoundOp{NodeId: d.NodeByName(name).GetId()}
+		op := &logv1.FoundOp{NodeId: s.NodeByName(name).GetId()}
 		for _, arg := range td.CmdArgs[1:] {
-			vm := d.VM(arg.Key)
+			vm := s.VM(arg.Key)
 			f := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1}}
 			fmt.Sscan(arg.Vals[0], &f.Incarnation.Index)
 			for _, disk := range vm.Disks {
@@ -175,41 +183,41 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 			}
 			op.Found = append(op.Found, f)
 		}
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Found{Found: op}})
+		s.apply(op)
 	case "nodes":
-		out := fmt.Sprintf("generation %d, unsettled %t, voters %d\n", d.Meta().Generation, d.Meta().Unsettled, len(d.Meta().Voters))
-		d.Nodes(func(n *logv1.Node) bool {
+		out := fmt.Sprintf("generation %d, unsettled %t, voters %d\n", s.Meta().Generation, s.Meta().Unsettled, len(s.Meta().Voters))
+		s.Nodes(func(n *logv1.Node) bool {
 			out += fmt.Sprintf("%s at %s: %s, %s\n", n.Name, n.Address, strings.TrimPrefix(n.Server.String(), "SERVER_STATE_"), strings.TrimPrefix(n.GetHost().GetEpochState().String(), "EPOCH_STATE_"))
 			return true
 		})
 		return out
 	case "leases":
-		return d.describeLeases()
+		return s.describeLeases()
 	case "get": // as a client sees the VM
-		vm := d.Shown(d.VM(name))
+		vm := s.Shown(s.VM(name))
 		return fmt.Sprintf("on %s, %s %s: %s\n", vm.GetPlacement().GetNode(), record.DescribePhase(vm.Status.Phase), vm.Status.Reason, text.Sentence(vm.Status.Message))
 	case "clock": // set the wall time
-		d.wall = int64(numberArg(td, "s", 0)) * 1e9
+		s.wall = int64(numberArg(td, "s", 0)) * 1e9
 		return ""
 	case "suspect", "heard":
-		n := d.NodeByName(name)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: td.Cmd == "suspect"}}})
+		n := s.NodeByName(name)
+		s.apply(&logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: td.Cmd == "suspect"})
 	case "remove", "lose":
-		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: td.Cmd == "lose", Off: stringArg(td, "off", "") != ""}}})
+		resp = s.request(&logv1.RemoveNodeOp{Name: name, Lost: td.Cmd == "lose", Off: stringArg(td, "off", "") != ""})
 	case "confirm-off":
-		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: name, Epoch: numberArg(td, "epoch", 0)}}})
+		resp = s.request(&logv1.ConfirmOffOp{Name: name, Epoch: numberArg(td, "epoch", 0)})
 	case "bound": // a host acknowledges the lease that its VM should have
-		vm := d.VM(name)
-		d.sendReport(vm.Placement.NodeId, observationOf(vm, vm.Status.Phase))
+		vm := s.VM(name)
+		s.sendReport(s.nameOf(vm.Placement.NodeId), observationOf(vm, vm.Status.Phase))
 	case "events": // from the last entry
 		out := ""
-		d.Events(d.index-1, func(e *logv1.Event) bool {
+		s.Events(s.index-1, func(e *logv1.Event) bool {
 			out += fmt.Sprintf("%s %s %s by %q: %s\n", e.Type, e.Node, e.Vm, e.Principal, text.Sentence(e.Message))
 			return true
 		})
 		return out
 	case "explain":
-		e, err := d.Explain(name, 0)
+		e, err := s.Explain(name, 0)
 		if err != nil {
 			return err.Message + "\n"
 		}
@@ -235,14 +243,14 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 	if e := resp.GetError(); e != nil {
 		return "refused: " + e.Message + "\n"
 	}
-	return d.describeVMs()
+	return s.describeVMs()
 }
 
-func (d *driver) describeVMs() (out string) {
-	d.VMs("", func(vm *logv1.VM) bool {
+func (s *scene) describeVMs() (out string) {
+	s.VMs("", func(vm *logv1.VM) bool {
 		where := "nowhere"
 		if p := vm.Placement; p != nil {
-			where = fmt.Sprintf("on %s (epoch %d, %s)", d.Node(p.NodeId).Name, p.Epoch, strings.TrimPrefix(p.Lease.String(), "LEASE_CLASS_"))
+			where = fmt.Sprintf("on %s (epoch %d, %s)", s.Node(p.NodeId).Name, p.Epoch, strings.TrimPrefix(p.Lease.String(), "LEASE_CLASS_"))
 		}
 		out += fmt.Sprintf("%s: %s, %s %s\n", vm.Name, where, strings.TrimPrefix(vm.Status.Phase.String(), "PHASE_"), vm.Status.Reason)
 		return true
@@ -251,16 +259,16 @@ func (d *driver) describeVMs() (out string) {
 }
 
 // describeLeases lists each VM's current and target lease, and each host's windows.
-func (d *driver) describeLeases() (out string) {
-	d.VMs("", func(vm *logv1.VM) bool {
+func (s *scene) describeLeases() (out string) {
+	s.VMs("", func(vm *logv1.VM) bool {
 		if p := vm.Placement; p != nil {
 			class := func(c logv1.LeaseClass) string { return strings.TrimPrefix(c.String(), "LEASE_CLASS_") }
 			out += fmt.Sprintf("%s: %s %d ms, should be %s %d ms\n", vm.Name, class(p.Lease), p.LeaseMs, class(p.TargetLease), p.TargetLeaseMs)
 		}
 		return true
 	})
-	d.Nodes(func(n *logv1.Node) bool {
-		out += fmt.Sprintf("%s: windows %d ms and %d ms\n", n.Name, d.WindowOf(n, false)/1e6, d.WindowOf(n, true)/1e6)
+	s.Nodes(func(n *logv1.Node) bool {
+		out += fmt.Sprintf("%s: windows %d ms and %d ms\n", n.Name, s.WindowOf(n, false)/1e6, s.WindowOf(n, true)/1e6)
 		return true
 	})
 	return out

@@ -14,32 +14,31 @@ import (
 
 // A disk can grow if its host has space. Neither an update nor a rollback can shrink it.
 func TestDisksOnlyGrow(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	spec := func(size uint64, readOnly bool) *logv1.VMSpec {
-		s := imageSpec()
-		s.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: size, Source: aKernel, ReadOnly: readOnly}}
-		return s
+		next := imageSpec()
+		next.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: size, Source: aKernel, ReadOnly: readOnly}}
+		return next
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: spec(100, false)}}})
-	update := func(s *logv1.VMSpec) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: s}}}).GetError()
+	s.request(&logv1.CreateVMOp{Name: "a", Spec: spec(100, false)})
+	update := func(next *logv1.VMSpec) *logv1.Error {
+		return s.request(&logv1.UpdateVMOp{Name: "a", Spec: next}).GetError()
 	}
-	if err := update(spec(300, false)); err != nil || d.VM("a").Placement.DiskMib != 300 || d.Node(1).Host.Allocated.DiskMib != 300 {
-		t.Fatal(err, d.VM("a").Placement)
+	if err := update(spec(300, false)); err != nil || s.VM("a").Placement.DiskMib != 300 || s.Node(1).Host.Allocated.DiskMib != 300 {
+		t.Fatal(err, s.VM("a").Placement)
 	}
 	for want, err := range map[string]*logv1.Error{
 		"has 300 MiB, and can't be reduced to 200": update(spec(200, false)),
 		"can't change or remove the existing disk": update(spec(300, true)),
 		"it can only make it larger":               update(imageSpec()),
 		"can't run the new spec":                   update(spec(2<<20, false)),
-		"and can't be reduced to 100": d.sendRequest(&logv1.Command{Op: &logv1.Command_RollbackVm{
-			RollbackVm: &logv1.RollbackVMOp{Name: "a"}}}).GetError(),
+		"and can't be reduced to 100":              s.request(&logv1.RollbackVMOp{Name: "a"}).GetError(),
 	} {
 		if err == nil || !strings.Contains(err.Message, want) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	if got := d.VM("a").Spec.GetImage().Disks[0].SizeMib; got != 300 {
+	if got := s.VM("a").Spec.GetImage().Disks[0].SizeMib; got != 300 {
 		t.Error(got)
 	}
 }
@@ -60,60 +59,45 @@ func withDisks(how logv1.OnHostLoss, disks ...string) *logv1.VMSpec {
 	return s
 }
 
-// newClusterWithDisks returns a cluster of three hosts with the VM web, which runs and has written
+// disksScene returns a cluster of three hosts with the VM web, which runs and has written
 // its disks.
-func newClusterWithDisks(t *testing.T, how logv1.OnHostLoss, disks ...string) *driver {
+func disksScene(t *testing.T, how logv1.OnHostLoss, disks ...string) *scene {
 	t.Helper()
-	d := newStorageCluster()
-	wantAccepted(t, d.sendRequest(createCmd("web", withDisks(how, disks...))))
-	d.reportDisks("web")
-	return d
-}
-
-// reportDisks reports a VM as running with all of its disks.
-func (d *driver) reportDisks(name string) {
-	vm := d.VM(name)
-	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = vm.SpecGeneration
-	for _, disk := range vm.Disks {
-		o.Disks = append(o.Disks, disk.Uid)
-	}
-	d.sendReport(vm.Placement.NodeId, o)
-}
-
-func (d *driver) requestStart(name string, newDisks ...string) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: true, NewDisks: newDisks}}})
+	s := storageScene(t)
+	s.accept(createCmd("web", withDisks(how, disks...)))
+	s.observe("web")
+	return s
 }
 
 // A VM does not start without a disk that was made. The refusal names the commands that help.
 // A user can give up a missing disk by name, and no other.
 func TestMissingDiskPreventsStart(t *testing.T) {
-	d := newClusterWithDisks(t, open, "data", "logs")
-	vm := d.VM("web")
+	s := disksScene(t, open, "data", "logs")
+	vm := s.VM("web")
 	uid := vm.Disks[0].Uid
-	wantRefused(t, d.requestStart("web", "data"), "has no missing disk named")
+	s.refuseWith(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}, "has no missing disk named")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.MissingDisks, o.Disks = []string{uid}, []string{vm.Disks[1].Uid}
-	d.sendReport(vm.Placement.NodeId, o)
-	if d.eventsOf("DiskMissing") != 1 || d.VM("web").Disks[0].Missing == "" || d.VM("web").Disks[1].Missing != "" {
-		t.Fatalf("%d events, %v", d.eventsOf("DiskMissing"), d.VM("web").Disks)
+	s.sendReport(vm.Placement.Node, o)
+	if s.eventsOf("DiskMissing") != 1 || s.VM("web").Disks[0].Missing == "" || s.VM("web").Disks[1].Missing != "" {
+		t.Fatalf("%d events, %v", s.eventsOf("DiskMissing"), s.VM("web").Disks)
 	}
-	r := d.requestStart("web")
+	r := s.request(startOp("web"))
 	wantRefused(t, r, "can't start without its disk data")
 	for _, advice := range []string{"blixard disk list --orphaned", "blixard vm start web --new-disks data"} {
 		if !strings.Contains(r.Error.Advice, advice) {
 			t.Errorf("the advice %q lacks %q", r.Error.Advice, advice)
 		}
 	}
-	wantRefused(t, d.requestStart("web", "logs"), "has no missing disk named")
+	s.refuseWith(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"logs"}}, "has no missing disk named")
 
-	d.reportDisks("web") // the user has restored the file
-	if d.eventsOf("DiskFound") != 1 || d.VM("web").Disks[0].Missing != "" {
-		t.Fatal(d.VM("web").Disks)
+	s.observe("web") // the user has restored the file
+	if s.eventsOf("DiskFound") != 1 || s.VM("web").Disks[0].Missing != "" {
+		t.Fatal(s.VM("web").Disks)
 	}
-	d.sendReport(vm.Placement.NodeId, o)
-	wantAccepted(t, d.requestStart("web", "data"))
-	_, list := d.Assignments(vm.Placement.NodeId, 0)
+	s.sendReport(vm.Placement.Node, o)
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}})
+	_, list := s.Assignments(vm.Placement.NodeId, 0)
 	if disks := list[0].Disks; disks[0].Uid == uid || disks[0].Made || !disks[1].Made {
 		t.Errorf("its host is told %v", disks)
 	}
@@ -123,13 +107,13 @@ func TestMissingDiskPreventsStart(t *testing.T) {
 // host is lost.
 func TestMissingDiskAllowsReplacement(t *testing.T) {
 	for how, elsewhere := range map[logv1.OnHostLoss]bool{replace: true, wait: false} {
-		d := newClusterWithDisks(t, how, "data")
-		vm := d.VM("web")
+		s := disksScene(t, how, "data")
+		vm := s.VM("web")
 		o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 		o.MissingDisks = []string{vm.Disks[0].Uid}
-		d.sendReport(vm.Placement.NodeId, o)
-		d.fenceBoth(vm.Placement.NodeId)
-		if now := d.VM("web"); (now.Placement != nil && now.Placement.NodeId != vm.Placement.NodeId) != elsewhere || (now.Disks[0].Missing == "") != elsewhere {
+		s.sendReport(vm.Placement.Node, o)
+		s.fence(vm.Placement.Node, epochFenced, epochFencedLong)
+		if now := s.VM("web"); (now.Placement != nil && now.Placement.NodeId != vm.Placement.NodeId) != elsewhere || (now.Disks[0].Missing == "") != elsewhere {
 			t.Errorf("%v: at %v with %v: %v", how, now.Placement, now.Disks, now.Status)
 		}
 	}
@@ -143,18 +127,18 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 		later bool // an update adds the disk
 		stays bool
 	}{{open, false, true}, {open, true, true}, {wait, true, true}, {replace, false, false}, {replace, true, false}} {
-		d := newStorageCluster()
+		s := storageScene(t)
 		if c.later {
-			wantAccepted(t, d.sendRequest(createCmd("web", withDisks(c.how))))
-			d.reportDisks("web")
-			wantAccepted(t, d.sendRequest(updateCmd("web", withDisks(c.how, "data"))))
+			s.accept(createCmd("web", withDisks(c.how)))
+			s.observe("web")
+			s.accept(updateCmd("web", withDisks(c.how, "data")))
 		} else {
-			wantAccepted(t, d.sendRequest(createCmd("web", withDisks(c.how, "data"))))
+			s.accept(createCmd("web", withDisks(c.how, "data")))
 		}
-		d.reportDisks("web")
-		from, uid := d.VM("web").Placement.NodeId, d.VM("web").Disks[0].Uid
-		d.fenceBoth(from)
-		vm := d.VM("web")
+		s.observe("web")
+		from, uid := s.VM("web").Placement.NodeId, s.VM("web").Disks[0].Uid
+		s.fence(s.nameOf(from), epochFenced, epochFencedLong)
+		vm := s.VM("web")
 		if stays := vm.Placement == nil || vm.Placement.NodeId == from; stays != c.stays || vm.Disks[0].Uid == uid != c.stays {
 			t.Errorf("%v, with a disk by an update: %t; it is at %v with %v", c.how, c.later, vm.Placement, vm.Disks)
 		}
@@ -163,11 +147,11 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 		}
 		// The host returns, and deletes the old disk once there is a new one.
 		old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 1}, Disks: []string{uid}}
-		if list := d.Disposals(from, []*logv1.FoundVM{old}); len(list) > 0 {
+		if list := s.Disposals(from, []*logv1.FoundVM{old}); len(list) > 0 {
 			t.Errorf("before there is a new disk, the old one may be deleted: %v", list)
 		}
-		d.reportDisks("web")
-		if list := d.Disposals(from, []*logv1.FoundVM{old}); len(list) != 1 || !slices.Equal(list[0].Disks, old.Disks) {
+		s.observe("web")
+		if list := s.Disposals(from, []*logv1.FoundVM{old}); len(list) != 1 || !slices.Equal(list[0].Disks, old.Disks) {
 			t.Errorf("the lost host may delete %v", list)
 		}
 	}
@@ -179,29 +163,28 @@ func TestOfflineMoveRefusesVMWithData(t *testing.T) {
 	for what, spec := range map[string]*logv1.VMSpec{
 		"image": withDisks(open, "data"), "flake": flake, "process": createOp("web", 64, open).GetCreateVm().Spec,
 	} {
-		d := newStorageCluster()
-		for _, id := range d.hostsByID() {
-			n, f := d.Node(id), defaultFacts()
+		s := storageScene(t)
+		for _, id := range s.hostsByID() {
+			f := defaultFacts()
 			f.Nix, f.Capacity.DiskMib, f.AllowPaths = true, 1000, []string{"/srv"}
-			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
-			d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+			s.reportFrom(s.nameOf(id), &logv1.HostReportOp{Facts: f})
 		}
-		wantAccepted(t, d.sendRequest(createCmd("web", spec)))
-		if d.VM("web").Placement == nil {
-			t.Fatalf("%s: %v", what, d.VM("web").Status)
+		s.accept(createCmd("web", spec))
+		if s.VM("web").Placement == nil {
+			t.Fatalf("%s: %v", what, s.VM("web").Status)
 		}
-		d.reportDisks("web")
-		r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
+		s.observe("web", withoutBuild)
+		r := s.request(&logv1.MigrateVMOp{Name: "web", Offline: true})
 		wantRefused(t, r, map[bool]string{false: "the disks are on", true: "the VM uses /srv/db.img on its host"}[spec == flake])
-		for _, r := range []*logv1.Response{r, d.requestMigration("web", "")} {
+		for _, r := range []*logv1.Response{r, s.request(&logv1.MigrateVMOp{Name: "web"})} {
 			if r.Error != nil && (r.Error.Advice == "" || strings.Contains(r.Error.Advice, "--offline")) {
 				t.Errorf("%s: after %q, it advises %q", what, r.Error.Message, r.Error.Advice)
 			}
 		}
-		d.requestCancel("web", false)
-		from := d.VM("web").Placement.Node
-		d.requestDrain(from)
-		if p := d.VM("web").Placement; p.Node != from || p.Leaving {
+		s.request(&logv1.CancelMigrationOp{Name: "web"})
+		from := s.VM("web").Placement.Node
+		s.request(&logv1.DrainOp{Name: from})
+		if p := s.VM("web").Placement; p.Node != from || p.Leaving {
 			t.Errorf("%s: a drain takes it from its disks: %v", what, p)
 		}
 	}
@@ -209,12 +192,12 @@ func TestOfflineMoveRefusesVMWithData(t *testing.T) {
 
 // A rollback keeps the disks that were added since, and so does each later change.
 func TestRollbackKeepsAddedDisks(t *testing.T) {
-	d := newClusterWithDisks(t, open, "data")
-	wantAccepted(t, d.sendRequest(updateCmd("web", withDisks(open, "data", "added"))))
-	d.reportDisks("web")
-	wantAccepted(t, d.sendRequest(rollbackCmd("web", 0)))
+	s := disksScene(t, open, "data")
+	s.accept(updateCmd("web", withDisks(open, "data", "added")))
+	s.observe("web")
+	s.accept(rollbackCmd("web", 0))
 	names := func() (list []string) {
-		for _, disk := range d.VM("web").Spec.GetImage().Disks {
+		for _, disk := range s.VM("web").Spec.GetImage().Disks {
 			list = append(list, disk.Name)
 		}
 		return list
@@ -222,26 +205,26 @@ func TestRollbackKeepsAddedDisks(t *testing.T) {
 	if !slices.Equal(names(), []string{"data", "added"}) {
 		t.Fatalf("it has the disks %v", names())
 	}
-	wantAccepted(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+	s.accept(&logv1.UpdateVMOp{
 		Name: "web", Spec: &logv1.VMSpec{Vcpus: 2}, Merge: true, Fields: []string{"vcpus"},
-	}}}))
-	if !slices.Equal(names(), []string{"data", "added"}) || d.VM("web").Spec.Vcpus != 2 {
+	})
+	if !slices.Equal(names(), []string{"data", "added"}) || s.VM("web").Spec.Vcpus != 2 {
 		t.Errorf("after a change of another field, it has the disks %v", names())
 	}
 	with := withDisks(open, "data", "added")
 	with.GetImage().Disks[1].Source = aKernel
-	wantRefused(t, d.sendRequest(updateCmd("web", with)), `the existing disk "added"`)
+	s.refuseWith(updateCmd("web", with), `the existing disk "added"`)
 }
 
 // A host may delete only the files of deleted VMs, and disks of which another host has a newer,
 // complete copy.
 func TestDisposalsKeepLastCopy(t *testing.T) {
-	d := newClusterWithDisks(t, open, "data", "logs")
-	vm := d.VM("web")
+	s := disksScene(t, open, "data", "logs")
+	vm := s.VM("web")
 	from, data := vm.Placement.NodeId, vm.Disks[0].Uid
 	before := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{data, "1-1/other"}}
 	may := func(f *logv1.FoundVM) string {
-		list := d.Disposals(from, []*logv1.FoundVM{f})
+		list := s.Disposals(from, []*logv1.FoundVM{f})
 		switch {
 		case len(list) == 0:
 			return "not decided"
@@ -261,52 +244,51 @@ func TestDisposalsKeepLastCopy(t *testing.T) {
 	check("of older files than the VM has written there", may(older), "")
 	check("of a VM that a later backup would know", may(&logv1.FoundVM{Uid: "0-9"}), "")
 	check("of a VM that was deleted", may(&logv1.FoundVM{Uid: "1-1"}), "all")
-	wantAccepted(t, d.requestMigration("web", ""))
-	to := d.VM("web").Migration.Other.NodeId
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	to := s.VM("web").Migration.Other.NodeId
 	copied := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Arriving: true, Disks: []string{data}}
 	check("of a copy that came to nothing", may(copied), "all")
-	d.advanceToSwitch(t)
+	s.advanceToSwitch()
 	check("before the target has reported the disks", may(before), "not decided")
-	if a := d.webAssignment(d.Node(from).Name); !a.Remove || a.Disposal != nil {
+	if a := s.assigned(s.Node(from).Name, "web"); !a.Remove || a.Disposal != nil {
 		t.Errorf("the source is told %v", a)
 	}
-	d.reportDisks("web")
-	if a := d.webAssignment(d.Node(from).Name); len(a.GetDisposal().GetDisks()) != 2 || a.Disposal.All {
+	s.observe("web")
+	if a := s.assigned(s.Node(from).Name, "web"); len(a.GetDisposal().GetDisks()) != 2 || a.Disposal.All {
 		t.Errorf("the source is told %v", a.Disposal)
 	}
-	if p := d.VM("web").Placement; p.NodeId != to {
+	if p := s.VM("web").Placement; p.NodeId != to {
 		t.Fatal(p)
 	}
-	d.removedFrom(d.VM("web"))
+	s.observeOther("web", asRemoved)
 	check("if the source has them after all", may(before), data)
-	d.deleteAndAck("web")
+	s.deleteAndAck("web")
 	check("of a VM that its user has deleted", may(before), "all")
 }
 
 // A VM with on_host_loss replace comes back to its first host before it has started with new
 // disks. The old disks there must not block its start.
 func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
-	d := newClusterWithDisks(t, replace, "data")
-	vm := d.VM("web")
+	s := disksScene(t, replace, "data")
+	vm := s.VM("web")
 	first, old := vm.Placement, &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{vm.Disks[0].Uid}}
-	d.fenceBoth(first.NodeId)
-	d.qemu = true
-	d.bootHost(first.NodeId)
-	if at := d.VM("web").Placement; at == nil || at.NodeId == first.NodeId {
+	s.fence(first.Node, epochFenced, epochFencedLong)
+	s.bootHost(first.Node)
+	if at := s.VM("web").Placement; at == nil || at.NodeId == first.NodeId {
 		t.Fatalf("its host is lost, and it is at %v", at)
 	}
-	if list := d.Disposals(first.NodeId, []*logv1.FoundVM{old}); len(list) != 0 {
+	if list := s.Disposals(first.NodeId, []*logv1.FoundVM{old}); len(list) != 0 {
 		t.Errorf("before the new disk is made, the first host is told %v", list)
 	}
-	wantAccepted(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: first.Node, Offline: true}}}))
-	vm = d.VM("web")
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: first.Node, Offline: true})
+	vm = s.VM("web")
 	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 	o.Removed = true
-	d.sendReport(vm.Placement.NodeId, o)
-	if at := d.VM("web").Placement; at.GetNodeId() != first.NodeId {
+	s.sendReport(vm.Placement.Node, o)
+	if at := s.VM("web").Placement; at.GetNodeId() != first.NodeId {
 		t.Fatalf("it is at %v", at)
 	}
-	list := d.Disposals(first.NodeId, []*logv1.FoundVM{old})
+	list := s.Disposals(first.NodeId, []*logv1.FoundVM{old})
 	if len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
 		t.Errorf("the host is told %v, and should orphan the old disk", list)
 	}
@@ -315,10 +297,10 @@ func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
 // The host has created the disk, but was lost before its report. The VM then returns to that host.
 func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	vm := s.addVM("web", statefulSpec(fields{"OnHostLoss": replace}))
 	old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}
-	loseAndReturn := func(s scene) {
+	loseAndReturn := func(s *scene) {
 		s.fence("ant", epochFenced)
 		s.apply(&logv1.HostBootOp{NodeId: s.id("ant"), BootId: s.NodeByName("ant").Host.BootId, Epoch: vm.Placement.Epoch})
 		s.wantHost("web", "ant")
@@ -341,25 +323,25 @@ func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
 }
 
 // restoreBackup returns the cluster as it was in a backup, restored on a new node.
-func (d *driver) restoreBackup(t *testing.T, backup []byte) *driver {
-	t.Helper()
-	_, s, err := ReadBackup(bytes.NewReader(backup))
+func (s *scene) restoreBackup(backup []byte) *scene {
+	s.t.Helper()
+	_, state, err := ReadBackup(bytes.NewReader(backup))
 	if err != nil {
-		t.Fatal(err)
+		s.t.Fatal(err)
 	}
-	r := *d
-	r.State, r.index, r.term = s, d.index+RestoreGap-1, d.term+1
-	wantAccepted(t, r.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+	r := *s
+	r.State, r.index, r.term = state, s.index+RestoreGap-1, s.term+1
+	wantAccepted(s.t, r.apply(&logv1.RestoreOp{
 		HostsOff: true, Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
-	}}}))
+	}))
 	return &r
 }
 
-func (d *driver) takeBackup(t *testing.T) []byte {
-	t.Helper()
+func (s *scene) takeBackup() []byte {
+	s.t.Helper()
 	var file bytes.Buffer
-	if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
-		t.Fatal(err)
+	if err := s.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
+		s.t.Fatal(err)
 	}
 	return file.Bytes()
 }
@@ -367,29 +349,29 @@ func (d *driver) takeBackup(t *testing.T) []byte {
 // After a restore of the cluster, a VM that had moved since the backup runs where its newest
 // disks are. If those are lost, the VM waits for its owner's decision.
 func TestRestoredClusterUsesNewestDisks(t *testing.T) {
-	d := newClusterWithDisks(t, open, "data")
-	backup, vm := d.takeBackup(t), d.VM("web")
+	s := disksScene(t, open, "data")
+	backup, vm := s.takeBackup(), s.VM("web")
 	from, uids := vm.Placement.NodeId, []string{vm.Disks[0].Uid}
-	wantAccepted(t, d.requestMigration("web", ""))
-	to := d.VM("web").Migration.Other.NodeId
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	to := s.VM("web").Migration.Other.NodeId
 	older := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, HandedOver: 7, Disks: uids}
-	newer := &logv1.FoundVM{Uid: vm.Uid, Incarnation: d.VM("web").Migration.Other.Incarnation, Disks: uids}
-	find := func(d *driver, node uint64, list ...*logv1.FoundVM) {
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{NodeId: node, Found: list}}})
+	newer := &logv1.FoundVM{Uid: vm.Uid, Incarnation: s.VM("web").Migration.Other.Incarnation, Disks: uids}
+	find := func(s *scene, node uint64, list ...*logv1.FoundVM) {
+		s.apply(&logv1.FoundOp{NodeId: node, Found: list})
 	}
 	third := 6 - from - to
-	for _, id := range d.hostsByID() {
+	for _, id := range s.hostsByID() {
 		if id != from && id != to {
 			third = id
 		}
 	}
-	runs := func(d *driver, node uint64) bool {
-		_, list := d.Assignments(node, 0)
+	runs := func(s *scene, node uint64) bool {
+		_, list := s.Assignments(node, 0)
 		return slices.ContainsFunc(list, func(a *logv1.Assignment) bool { return a.Uid == vm.Uid && a.Run })
 	}
 
 	for _, first := range []uint64{from, to} {
-		r := d.restoreBackup(t, backup)
+		r := s.restoreBackup(backup)
 		if runs(r, from) {
 			t.Fatal("it starts before any host has reported what it has")
 		}
@@ -405,7 +387,7 @@ func TestRestoredClusterUsesNewestDisks(t *testing.T) {
 	}
 
 	// No host has the disks.
-	r := d.restoreBackup(t, backup)
+	r := s.restoreBackup(backup)
 	for _, id := range []uint64{from, to, third} {
 		find(r, id)
 	}
@@ -414,13 +396,13 @@ func TestRestoredClusterUsesNewestDisks(t *testing.T) {
 	}
 
 	// The host with the new disks is lost before it reports, and the old disks still exist.
-	lose := func(r *driver, node uint64) {
+	lose := func(r *scene, node uint64) {
 		n := r.Node(node)
-		r.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true}}})
-		wantAccepted(t, r.removeAsLost(n.Name, true))
+		r.apply(&logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true})
+		r.accept(&logv1.RemoveNodeOp{Name: n.Name, Lost: true, Off: true})
 	}
 	for _, order := range [][]uint64{{from, third, to}, {to, from, third}, {third, to, from}} {
-		r = d.restoreBackup(t, backup)
+		r = s.restoreBackup(backup)
 		for _, id := range order {
 			switch id {
 			case from:
@@ -434,12 +416,12 @@ func TestRestoredClusterUsesNewestDisks(t *testing.T) {
 		if disk := r.VM("web").Disks[0]; disk.Missing == "" || disk.Uid == uids[0] || r.VM("web").Searching {
 			t.Fatalf("order %v: the VM would start with an old disk: %v", order, disk)
 		}
-		wantRefused(t, r.requestStart("web"), "can't start without its disk data")
-		wantAccepted(t, r.requestStart("web", "data"))
+		r.refuseWith(startOp("web"), "can't start without its disk data")
+		r.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}})
 	}
 
 	// The loss of another host does not matter when the target reports the disks.
-	r = d.restoreBackup(t, backup)
+	r = s.restoreBackup(backup)
 	lose(r, third)
 	find(r, from, older)
 	find(r, to, newer)
@@ -451,38 +433,39 @@ func TestRestoredClusterUsesNewestDisks(t *testing.T) {
 // A host with the disks of an unplaced VM can't be removed. If the host is lost, the disks become
 // missing.
 func TestDisksOfUnplacedVMBlockNodeRemoval(t *testing.T) {
-	d := newStorageCluster()
-	d.requestCordon("n1", true) // the only server can't be removed
-	wantAccepted(t, d.sendRequest(createCmd("web", withDisks(replace, "data"))))
-	d.reportDisks("web")
-	host := d.Node(d.VM("web").Placement.NodeId)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: host.Id, Epoch: host.Host.Epoch, Suspect: true}}})
-	host = d.Node(host.Id)
-	vm := copyVM(d.VM("web"))
+	s := storageScene(t)
+	s.request(&logv1.CordonOp{Name: "n1", Cordoned: true}) // the only server can't be removed
+	s.accept(createCmd("web", withDisks(replace, "data")))
+	s.observe("web")
+	host := s.Node(s.VM("web").Placement.NodeId)
+	s.apply(&logv1.SuspectOp{NodeId: host.Id, Epoch: host.Host.Epoch, Suspect: true})
+	host = s.Node(host.Id)
+	vm := copyVM(s.VM("web"))
 	vm.Spec = clone(vm.Spec)
 	vm.Spec.OnHostLoss = wait // like an update that the host has not received
 	n := copyNode(host)
-	d.txAt(d.Revision()+1).releasePlacement(vm, n, "its host was fenced")
-	d.lastTx().putRecord(nodeKey(n.Id), n)
-	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: host.Name}}}), "has the disks of web")
-	wantAccepted(t, d.removeAsLost(host.Name, true))
-	if vm := d.VM("web"); vm.Disks[0].Missing == "" || vm.Placement != nil {
+	s.txAt(s.Revision()+1).releasePlacement(vm, n, "its host was fenced")
+	s.lastTx().putRecord(nodeKey(n.Id), n)
+	wantRefused(t, s.request(&logv1.RemoveNodeOp{Name: host.Name}), "has the disks of web")
+	s.accept(&logv1.RemoveNodeOp{Name: host.Name, Lost: true, Off: true})
+	if vm := s.VM("web"); vm.Disks[0].Missing == "" || vm.Placement != nil {
 		t.Errorf("at %v, with %v", vm.Placement, vm.Disks)
 	}
-	wantRefused(t, d.requestStart("web"), "can't start without its disk data")
+	s.refuseWith(startOp("web"), "can't start without its disk data")
 }
 
 // Two restores from one backup give out no uid twice: the hosts of one would take the disks of
 // a VM for those of another.
 func TestNoGenerationIsUsedTwice(t *testing.T) {
-	d := newClusterWithDisks(t, open, "data")
-	backup, uids := d.takeBackup(t), map[string]bool{}
+	s := disksScene(t, open, "data")
+	backup, uids := s.takeBackup(), map[string]bool{}
 	for _, seconds := range []int64{0, 1000, 1001} {
-		d.wall = seconds * 1e9
-		r := d.restoreBackup(t, backup)
-		wantAccepted(t, r.sendRequest(createCmd("new", withDisks(open, "data"))))
+		s.wall = seconds * 1e9
+		s.wallStopped = true
+		r := s.restoreBackup(backup)
+		r.accept(createCmd("new", withDisks(open, "data")))
 		vm := r.VM("new")
-		if uids[vm.Uid] || uids[vm.Disks[0].Uid] || r.Meta().Generation <= d.Meta().Generation {
+		if uids[vm.Uid] || uids[vm.Disks[0].Uid] || r.Meta().Generation <= s.Meta().Generation {
 			t.Errorf("restored at %d s, as generation %d, %s has the uid of another VM", seconds, r.Meta().Generation, vm.Uid)
 		}
 		uids[vm.Uid], uids[vm.Disks[0].Uid] = true, true
@@ -490,48 +473,47 @@ func TestNoGenerationIsUsedTwice(t *testing.T) {
 }
 
 func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
-	d := newClusterWithDisks(t, replace, "data")
-	d.qemu = true
-	first := d.VM("web").Placement
+	s := disksScene(t, replace, "data")
+	first := s.VM("web").Placement
 	cordonOthers := func(cordoned bool) {
-		for _, id := range d.hostsByID() {
+		for _, id := range s.hostsByID() {
 			if id != first.NodeId {
-				d.requestCordon(d.Node(id).Name, cordoned)
+				s.request(&logv1.CordonOp{Name: s.Node(id).Name, Cordoned: cordoned})
 			}
 		}
 	}
 	cordonOthers(true)
-	d.fenceBoth(first.NodeId)
+	s.fence(first.Node, epochFenced, epochFencedLong)
 	large := createOp("large", 2048, replace)
 	large.GetCreateVm().Spec.Priority = 1
-	wantAccepted(t, d.sendRequest(large))
-	d.bootHost(first.NodeId)
-	if d.VM("large").GetPlacement().GetNodeId() != first.NodeId || d.VM("web").Placement != nil {
-		t.Fatalf("the old host is not full: %v", d.Node(first.NodeId))
+	s.accept(large)
+	s.bootHost(first.Node)
+	if s.VM("large").GetPlacement().GetNodeId() != first.NodeId || s.VM("web").Placement != nil {
+		t.Fatalf("the old host is not full: %v", s.Node(first.NodeId))
 	}
 	cordonOthers(false)
-	if vm := d.VM("web"); vm.Placement == nil {
+	if vm := s.VM("web"); vm.Placement == nil {
 		t.Errorf("other hosts are empty, and the status is %v", vm.Status)
 	}
 }
 
 // freshDisk returns the record of a disk that the last entry has added to the VM web.
-func (s scene) freshDisk(name, host string) *logv1.VMDisk {
+func (s *scene) freshDisk(name, host string) *logv1.VMDisk {
 	uid := fmt.Sprintf("%d-%d.%s/%s", s.Meta().Generation, s.index, s.VM("web").Uid, name)
 	return &logv1.VMDisk{Name: name, Uid: uid, NodeId: s.NodeByName(host).GetId(), Node: host}
 }
 
 func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
-	d := newStorageCluster()
-	d.requestCordon("n2", true)
-	d.requestCordon("n3", true)
+	s := storageScene(t)
+	s.request(&logv1.CordonOp{Name: "n2", Cordoned: true})
+	s.request(&logv1.CordonOp{Name: "n3", Cordoned: true})
 	for _, name := range []string{"a", "b"} {
-		wantAccepted(t, d.sendRequest(createCmd(name, withDisks(replace, "data"))))
-		d.reportDisks(name)
+		s.accept(createCmd(name, withDisks(replace, "data")))
+		s.observe(name)
 	}
-	d.requestCordon("n2", false)
-	d.fenceBoth(d.VM("a").Placement.NodeId)
-	if a, b := d.VM("a").Disks[0], d.VM("b").Disks[0]; a.Replaces == "" || b.Replaces == "" || a.Uid == b.Uid {
+	s.request(&logv1.CordonOp{Name: "n2", Cordoned: false})
+	s.fence(s.VM("a").Placement.Node, epochFenced, epochFencedLong)
+	if a, b := s.VM("a").Disks[0], s.VM("b").Disks[0]; a.Replaces == "" || b.Replaces == "" || a.Uid == b.Uid {
 		t.Errorf("the new disks are %v and %v", a, b)
 	}
 }
@@ -585,10 +567,10 @@ func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
 	s.addVM("load", statelessSpec())
 	blocked := s.fork()
 	blocked.accept(updateCmd("web", edited(withDisks(replace, "data"), onlyOn("bee"))))
-	blocked.requestStart("web")
+	blocked.request(startOp("web"))
 	blocked.wantHost("web", "bee")
 
-	s.requestStart("web")
+	s.request(startOp("web"))
 	s.wantVM("web", fields{"Disks.0": old, "Placement.HasDisks": true})
 	wantFields(t, s.assigned("ant", "web"), fields{"Continues": old.WrittenBy})
 	s.observe("web")
@@ -670,8 +652,8 @@ func TestUnusedDiskIsMissingAfterRollback(t *testing.T) {
 	moved.advanceTo(done)
 	lost.loseHost("ant")
 	lost.fence("ant-lost", epochOff)
-	wantAccepted(t, lost.requestStart("web", "db.img"))
-	for _, s := range []scene{moved, lost} {
+	lost.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"db.img"}})
+	for _, s := range []*scene{moved, lost} {
 		s.wantHost("web", "bee")
 		s.accept(updateCmd("web", systemSpec("db.img", "old.img")))
 		wantFields(t, s.assigned("bee", "web"), fields{"Disks.1.Uid": base.VM("web").Disks[1].Uid, "Disks.1.Made": true})
@@ -681,7 +663,7 @@ func TestUnusedDiskIsMissingAfterRollback(t *testing.T) {
 func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data", "logs"))
 	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))[1:]})
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.fence("ant", epochFenced)
 	s.apply(s.bootOf("ant", "boot-ant"))
 	s.wantEvent("DisksReplaced", "web", "ant", text.DisksReplaced.With("logs"))
@@ -689,7 +671,7 @@ func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 
 func TestCloneIsRestoredAgainWhenOnlyDiskIsReplaced(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("web", withDisks(replace, "data"))
 	s.editVM("web", fields{"Restore": &logv1.RestoreFrom{Clone: true, Index: 1, NodeId: s.id("ant")}})
 	s.fence("ant", epochFenced)
@@ -711,7 +693,7 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 		s.observe("web")
 		wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.TakeOver": "", "Disks.0.Made": true})
 	}
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("first", statefulSpec(onlyOn("cat")))
 	s.accept(op)
 	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", text.DiskNamed.With("directory")))
@@ -778,19 +760,19 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 
 func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 	const replace, wait = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	d := newKeyedCluster(t, withDisks(replace, "data"))
-	d.reportDisks("web")
-	host := d.must(t, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}).Placement.NodeId
-	d.must(t, evictCmd("a", false))
-	d.fenceHost(host, false)
-	if vm := d.must(t, updateCmd("web", withDisks(replace, "data", "new"))); len(record.MissingDisks(vm)) != 0 {
+	s := keyedScene(t, withDisks(replace, "data"))
+	s.observe("web")
+	host := s.accept(&logv1.PowerOp{Name: "web"}).GetVm().Placement.NodeId
+	s.accept(evictCmd("a", false))
+	s.fence(s.nameOf(host), epochFenced)
+	if vm := s.accept(updateCmd("web", withDisks(replace, "data", "new"))).GetVm(); len(record.MissingDisks(vm)) != 0 {
 		t.Errorf("a VM that gets new disks: %v", vm.Disks)
 	}
-	if vm := d.must(t, updateCmd("web", withDisks(wait, "data", "new"))); len(record.MissingDisks(vm)) != 1 {
+	if vm := s.accept(updateCmd("web", withDisks(wait, "data", "new"))).GetVm(); len(record.MissingDisks(vm)) != 1 {
 		t.Fatal(vm.Disks)
 	}
-	if wantAccepted(t, d.requestStart("web", "data")); d.VM("web").Placement == nil {
-		t.Error(d.VM("web").Status)
+	if s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}); s.VM("web").Placement == nil {
+		t.Error(s.VM("web").Status)
 	}
 }
 

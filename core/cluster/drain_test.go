@@ -25,7 +25,7 @@ type planned struct {
 	to, message string
 }
 
-func (s scene) wantPlan(host string, stopLocal bool, want ...planned) {
+func (s *scene) wantPlan(host string, stopLocal bool, want ...planned) {
 	s.t.Helper()
 	got := s.DrainMoves(stopLocal, s.NodeByName(host))
 	wantEqual(s.t, len(got), len(want))
@@ -52,7 +52,7 @@ func TestRepeatedDrainOnlyChangesOptions(t *testing.T) {
 	wantFields(t, s.accept(restore).GetNode(), fields{"Drain": nil, "Cordoned": false})
 	s.wantEvents(event{"NodeRestored", "", "ant", text.NodeRestoredSilent.With()})
 	wantProto(t, s.ignore(restore).GetNode(), s.NodeByName("ant"))
-	s.requestCordon("ant", true)
+	s.request(&logv1.CordonOp{Name: "ant", Cordoned: true})
 	s.refuse(restore, codePrecondition, text.NotDrained, "ant")
 	s.refuse(&logv1.RestoreNodeOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
 }
@@ -66,11 +66,11 @@ func TestManyDrainsWaitForPlaceOp(t *testing.T) {
 	s.accept(&logv1.DrainOp{Name: "ant", Parallel: 1})
 	s.wantVM("web", fields{"Placement.Leaving": true})
 	s.observe("web", fields{"Removed": true})
-	wantEqual(t, s.State.NeedsPlaceOp(), true)
+	wantEqual(t, s.NeedsPlaceOp(), true)
 	s.wantVM("db", fields{"Placement.Leaving": false})
 	s.accept(&logv1.PlaceOp{})
 	s.wantVM("db", fields{"Placement.Leaving": true})
-	wantEqual(t, s.State.NeedsPlaceOp(), false)
+	wantEqual(t, s.NeedsPlaceOp(), false)
 }
 
 func TestShutdownDoesNotWaitForPlaceOp(t *testing.T) {
@@ -220,10 +220,9 @@ func TestPlanDependsOnStateOfVM(t *testing.T) {
 }
 
 func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
-	gpus := func(f *logv1.HostFacts) {
-		for i := range 5 {
-			f.Devices = append(f.Devices, &logv1.Device{Kind: "gpu", Address: fmt.Sprintf("0000:0%d:00.0", i)})
-		}
+	var gpus []*logv1.Device
+	for i := range 5 {
+		gpus = append(gpus, &logv1.Device{Kind: "gpu", Address: fmt.Sprintf("0000:0%d:00.0", i)})
 	}
 	for why, spec := range map[string]*logv1.VMSpec{
 		text.HostMemory.With(3192, 5000, ""):       statelessSpec(fields{"MemoryMib": 5000}),
@@ -232,16 +231,16 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 	} {
 		s := newScene(t)
 		for _, host := range []string{"ant", "bee", "cat"} {
-			s.addHost(host, gpus)
+			s.addHost(host, fields{"Devices": gpus})
 		}
 		s.addVM("web", spec)
 		s.addVM("db", spec)
-		s.requestCordon("cat", true)
+		s.request(&logv1.CordonOp{Name: "cat", Cordoned: true})
 		s.addVM("small", withDevices(imageSpec(), "gpu=1"))
 		s.accept(&logv1.DeleteVMOp{Name: "small"})
-		s.requestDrain("ant")
-		s.requestDrain("bee")
-		s.requestCordon("cat", false)
+		s.request(&logv1.DrainOp{Name: "ant"})
+		s.request(&logv1.DrainOp{Name: "bee"})
+		s.request(&logv1.CordonOp{Name: "cat", Cordoned: false})
 		s.wantEvents(event{"NodeUncordoned", "", "cat", text.NodeUncordoned.With()}, event{"VMMoving", "web", "ant", text.VMDrained.With()})
 		wantFields(t, s.DrainMoves(false, s.NodeByName("bee"), s.NodeByName("ant"))[0], fields{"Step": stepWaits, "Message": text.Sentence("cat " + why)})
 	}
@@ -269,7 +268,7 @@ func TestPlanNamesThreeUnfitHosts(t *testing.T) {
 	s.addVM("db", statefulSpec(onlyOn("fox")))
 	var why []string
 	for _, host := range []string{"bee", "cat", "dog", "eel", "fox"} {
-		s.requestCordon(host, true)
+		s.request(&logv1.CordonOp{Name: host, Cordoned: true})
 		why = append(why, host+" "+text.HostCordoned.With())
 	}
 	s.wantPlan("ant", false, planned{"web", stepWaits, "", clauses(why[0], why[1], why[2], text.AndMoreHosts.With(2))})

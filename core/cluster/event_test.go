@@ -10,12 +10,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (s site) eventsAfter(index uint64) []*logv1.Event {
+func (s *scene) eventsAfter(index uint64) []*logv1.Event {
 	return listOf(func(f func(*logv1.Event) bool) { s.Events(index, f) })
 }
 
 func TestEventNamesItsVMAndItsCause(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	uid := s.runVM("web", imageSpec()).Uid
 	wantLast := func(kind, node, message string) {
 		t.Helper()
@@ -32,7 +32,7 @@ func TestEventNamesItsVMAndItsCause(t *testing.T) {
 }
 
 func TestEventExpiresJustAfterAWeek(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	first := s.eventsAfter(0)[0]
 	for late, floor := range []uint64{0, first.Index} {
 		s.setNextTime(first.LoggedTime + uint64(7*24*time.Hour) + uint64(late))
@@ -43,7 +43,7 @@ func TestEventExpiresJustAfterAWeek(t *testing.T) {
 }
 
 func TestOldestEventsGiveWayToNewOnes(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	wantEqual(t, s.retention.EventBytes, 8<<20) // docs/security.md
 	before := s.eventBytes
 	s.addVolume("v1", 5, "")
@@ -64,7 +64,7 @@ func TestEventSizeCountsEveryString(t *testing.T) {
 
 // The key of an event has two bytes for its position in the entry.
 func TestEventsOfOneEntryKeepTheirOrderUpToTheLimit(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.apply(&logv1.PlaceOp{})
 	var want []event
 	for _, position := range []int{0, 255, 256, 0xff00, 0xffff, 0x10000} {

@@ -31,7 +31,7 @@ func TestVerdictsIgnoreOwnReservation(t *testing.T) {
 }
 
 // wantReasons checks the verdict on the nth host.
-func (s scene) wantReasons(vm string, n int, want ...string) {
+func (s *scene) wantReasons(vm string, n int, want ...string) {
 	s.t.Helper()
 	e, _ := s.Explain(vm, 0)
 	wantEqual(s.t, text.Sentence(clauses(e.Verdicts[n].Reasons...)), text.Sentence(clauses(want...)))
@@ -88,11 +88,11 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 
 func TestSummaryNamesDataThatDecidesTheHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.requestVolume("store", 30, "bee")
-	s.requestCordon("bee", true)
+	s.request(volumeOp("store", 30, "bee"))
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	what := s.vmNeed(s.addVM("web", specWithVolumes("store"))).Local[0].What
 	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", what))
-	s.requestCordon("bee", false)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: false})
 	s.wantSummary("web", fmt.Sprintf("the VM was placed on bee, which has its %s (log entry %d)", what, s.index))
 }
 

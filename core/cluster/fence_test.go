@@ -57,7 +57,7 @@ func TestEachFenceReleasesOnlyWhatHasEnded(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("unleased", statelessSpec())
 	s.addHost("bee")
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("short", statelessSpec())
 	for _, name := range []string{"long", "stopped", "deleted"} {
 		s.addVM(name, statefulSpec())
@@ -124,6 +124,6 @@ func TestFinishedVMIsNotRepeatedAfterHostLoss(t *testing.T) {
 	s = webScene(t, statefulSpec(never))
 	s.observe("web", end)
 	s.fence("ant", epochFenced)
-	s.bootHost(s.id("ant"))
+	s.bootHost("ant")
 	s.wantVM("web", ended)
 }

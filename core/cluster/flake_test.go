@@ -28,24 +28,24 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 		"disk":                               {&logv1.MicrovmConfig{DiskMib: 1 << 25}, 0},
 		"no host":                            {&logv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
 	} {
-		d := newNixCluster(t)
-		n := d.NodeByName("n2")
+		s := nixScene(t)
+		n := s.NodeByName("n2")
 		f := clone(n.Host.Facts)
 		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 		for i := range c.fit {
-			if p := d.must(t, createCmd(fmt.Sprint("vm", i), flakeSpec(c.config))).Placement; p.GetMemoryMib() != 96 || p.Hypervisor != c.config.Hypervisor {
+			if p := s.accept(createCmd(fmt.Sprint("vm", i), flakeSpec(c.config))).GetVm().Placement; p.GetMemoryMib() != 96 || p.Hypervisor != c.config.Hypervisor {
 				t.Errorf("%s: VM %d has %v", obstacle, i, p)
 			}
 		}
-		if vm := d.must(t, createCmd("last", flakeSpec(c.config))); vm.Placement != nil || !strings.Contains(text.Sentence(vm.Status.Message), obstacle) {
+		if vm := s.accept(createCmd("last", flakeSpec(c.config))).GetVm(); vm.Placement != nil || !strings.Contains(text.Sentence(vm.Status.Message), obstacle) {
 			t.Errorf("%s: one more VM has %v: %s", obstacle, vm.Placement, text.Sentence(vm.Status.Message))
 		}
 	}
 }
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
-	vm := newNixCluster(t).must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}})))
+	vm := nixScene(t).accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}}))).GetVm()
 	if vm.Spec.StopGraceMs != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
 		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs, vm.Disks)
 	}
@@ -54,7 +54,7 @@ func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
 func TestRunnerThatCannotEmulateNeedsKVM(t *testing.T) {
 	for _, needsKVM := range []bool{true, false} {
 		vm := &logv1.VM{Spec: flakeSpec(&logv1.MicrovmConfig{}), Runner: &logv1.Runner{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, NeedsKvm: needsKVM}}
-		if choice := newNixCluster(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
+		if choice := nixScene(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
 			t.Errorf("needs KVM %t: %+v", needsKVM, choice)
 		}
 	}
@@ -64,40 +64,40 @@ func TestEveryHostSharesItsStoreReadOnly(t *testing.T) {
 	for _, readOnly := range []bool{true, false} {
 		spec := inlineSpec("{ }", 500)
 		spec.GetNixos().Shares = []*logv1.Share{{Tag: "store", Source: "/nix/store", MountPoint: "/nix/.ro-store", ReadOnly: readOnly}}
-		if vm := newNixCluster(t).must(t, createCmd("web", spec)); (vm.Placement != nil) != readOnly {
+		if vm := nixScene(t).accept(createCmd("web", spec)).GetVm(); (vm.Placement != nil) != readOnly {
 			t.Errorf("read-only %t: %v", readOnly, vm.Status)
 		}
 	}
 }
 
 func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
-	d := newDriver()
+	s := singleNodeScene(t)
 	for _, c := range [][3]string{{"first", "", "first"}, {"second", "", "first"}, {"third", "second", "first"}, {"fourth", "first", "fourth"}} {
-		d.must(t, &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "web", PublicKey: c[0], Encrypted: []byte{1}}, Replaces: c[1]}}})
-		if got := d.HostKey("web").GetPublicKey(); got != c[2] {
+		s.accept(&logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "web", PublicKey: c[0], Encrypted: []byte{1}}, Replaces: c[1]})
+		if got := s.HostKey("web").GetPublicKey(); got != c[2] {
 			t.Errorf("%s in the place of %q leaves %s", c[0], c[1], got)
 		}
 	}
-	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
-	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-	if k := d.HostKey("web"); k != nil {
+	s.accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	if k := s.HostKey("web"); k != nil {
 		t.Errorf("the next VM of this name would get %v", k)
 	}
 }
 
 // The target of a move has a directory with a newer incarnation before it has any disk.
 func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
-	d := newNixCluster(t)
-	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
-	d.reportDisks("web")
-	vm, target := copyVM(d.VM("web")), d.NodeByName("n3")
+	s := nixScene(t)
+	s.accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	s.observe("web", withoutBuild)
+	vm, target := copyVM(s.VM("web")), s.NodeByName("n3")
 	host := vm.Placement.Node
 	if host == target.Name {
 		t.Fatalf("the VM is on %s already", host)
 	}
 	startDiskSearch(vm)
-	d.txAt(d.Revision()).foundVM(vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: d.Revision()}})
-	if p := d.VM("web").Placement; p.GetNode() != host {
+	s.txAt(s.Revision()).foundVM(vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: s.Revision()}})
+	if p := s.VM("web").Placement; p.GetNode() != host {
 		t.Errorf("the VM has left its disks on %s: %v", host, p)
 	}
 }

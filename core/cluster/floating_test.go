@@ -12,7 +12,7 @@ import (
 const anAddress = "192.0.2.50"
 
 // lanScene returns the hosts ant, bee and cat in 192.0.2.0/24, and far in another subnet.
-func lanScene(t *testing.T) scene {
+func lanScene(t *testing.T) *scene {
 	s := newScene(t, "far", "ant", "bee", "cat")
 	for _, host := range []string{"ant", "bee", "cat"} {
 		s.reportFloating(host)
@@ -20,21 +20,21 @@ func lanScene(t *testing.T) scene {
 	return s
 }
 
-func (s scene) reportFloating(host string, reports ...*logv1.FloatingReport) {
+func (s *scene) reportFloating(host string, reports ...*logv1.FloatingReport) {
 	r := rootNetwork(host)
 	r.Addresses, r.Floating = []string{fmt.Sprintf("192.0.2.%d/24", host[0]), fmt.Sprintf("2001:db8::%d/64", host[0])}, reports
-	s.reportNetwork(s.id(host), r)
+	s.reportNetwork(host, r)
 }
 
 // addVerified adds an address, and reports that no machine has answered its probes.
-func (s scene) addVerified(address string) {
+func (s *scene) addVerified(address string) {
 	f := s.accept(&logv1.AddFloatingAddressOp{Address: address}).GetFloatingAddress()
 	s.reportFloating(s.Node(f.NodeId).Name, &logv1.FloatingReport{Uid: f.Uid})
 }
 
-func (s scene) wantHolder(address, host string) {
+func (s *scene) wantHolder(address, host string) {
 	s.t.Helper()
-	wantEqual(s.t, s.Node(s.State.FloatingAddress(address).GetNodeId()).GetName(), host)
+	wantEqual(s.t, s.Node(s.FloatingAddress(address).GetNodeId()).GetName(), host)
 }
 
 func TestAddFloatingAddressRefusals(t *testing.T) {
@@ -62,9 +62,9 @@ func TestAddressThatAnswersIsNotTaken(t *testing.T) {
 	s.reportFloating("bee", &logv1.FloatingReport{Uid: uid}) // only the chosen host counts
 	s.reportFloating("ant", &logv1.FloatingReport{Uid: uid, UsedBy: "02:00:00:00:00:01"})
 	s.suspect("bee", true)
-	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "02:00:00:00:00:01", "NodeId": 0, "Verified": false})
+	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "02:00:00:00:00:01", "NodeId": 0, "Verified": false})
 	s.addVerified(anAddress)
-	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "", "Verified": true})
+	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "", "Verified": true})
 }
 
 func TestFloatingAddressMovesToBetterHost(t *testing.T) {
@@ -136,8 +136,8 @@ func TestAddressThatAHostOwnsIsGivenUp(t *testing.T) {
 	s.addVerified(anAddress)
 	r := rootNetwork("cat")
 	r.Addresses = []string{anAddress + "/24"}
-	s.reportNetwork(s.id("cat"), r)
+	s.reportNetwork("cat", r)
 	s.suspect("bee", true)
 	s.suspect("ant", true)
-	wantFields(t, s.State.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0})
+	wantFields(t, s.FloatingAddress(anAddress), fields{"UsedBy": "cat", "NodeId": 0})
 }

@@ -91,17 +91,17 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent under Firecracker: %v", err)
 	}
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	cmd := createOp("a", 64, 1)
 	cmd.GetCreateVm().Spec.Health = with(get("", 0), func(h *logv1.Health) { h.IntervalMs = 2000 })
-	h := d.sendRequest(cmd).GetVm().GetSpec().GetHealth()
+	h := s.request(cmd).GetVm().GetSpec().GetHealth()
 	if h.StartPeriodMs != 30_000 || h.TimeoutMs != 2000 || h.HealthyThreshold != 1 || h.UnhealthyThreshold != 3 || h.GetHttp().Path != "/" || h.GetHttp().Host != "127.0.0.1" {
 		t.Errorf("completed: %v", h)
 	}
 	// Only a change of health adds an event.
 	events := func() (n int) {
-		d.Events(0, func(e *logv1.Event) bool {
+		s.Events(0, func(e *logv1.Event) bool {
 			if e.Type == "VMUnhealthy" || e.Type == "VMHealthy" {
 				n++
 			}
@@ -111,11 +111,11 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	}
 	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	for i, state := range []logv1.HealthState{well, ill, ill, well, well} {
-		o := observationOf(d.VM("a"), logv1.Phase_PHASE_RUNNING)
+		o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
 		o.Health = state
-		d.sendReport(FirstID, o)
-		if want := []int{0, 1, 1, 2, 2}[i]; events() != want || d.VM("a").Status.Health != state {
-			t.Errorf("report %d: %d events, %s", i, events(), d.VM("a").Status.Health)
+		s.sendReport("n1", o)
+		if want := []int{0, 1, 1, 2, 2}[i]; events() != want || s.VM("a").Status.Health != state {
+			t.Errorf("report %d: %d events, %s", i, events(), s.VM("a").Status.Health)
 		}
 	}
 }
@@ -123,11 +123,11 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 // A failure adds one event, and stays in the status after the restart. A crash loop adds one event
 // when it begins.
 func TestFailureAddsOneEvent(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
 	count := func(kind string) (n int) {
-		d.Events(0, func(e *logv1.Event) bool {
+		s.Events(0, func(e *logv1.Event) bool {
 			if e.Type == kind {
 				n++
 			}
@@ -136,15 +136,15 @@ func TestFailureAddsOneEvent(t *testing.T) {
 		return n
 	}
 	say := func(phase logv1.Phase, attempt, failures uint32) {
-		o := observationOf(d.VM("a"), phase)
+		o := observationOf(s.VM("a"), phase)
 		o.Attempt, o.Failures = attempt, failures
 		if failed := attempt - 1; failed > 0 {
 			o.LastFailure = &logv1.Failure{Attempt: failed, Reason: "Unhealthy", Message: "its health check failed 3 times", ExitCode: 1}
 		}
-		d.sendReport(FirstID, o)
+		s.sendReport("n1", o)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 1, 0)
-	if x, _ := d.Explain("a", 0); strings.Contains(x.Summary, "started again") {
+	if x, _ := s.Explain("a", 0); strings.Contains(x.Summary, "started again") {
 		t.Errorf("of one that never failed: %s", x.Summary)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 2, 1)
@@ -152,7 +152,7 @@ func TestFailureAddsOneEvent(t *testing.T) {
 	if count("VMFailed") != 1 || count("VMCrashLoop") != 0 {
 		t.Errorf("%d VMFailed, %d VMCrashLoop", count("VMFailed"), count("VMCrashLoop"))
 	}
-	if x, _ := d.Explain("a", 0); !strings.Contains(x.Summary, "restarted") || !strings.Contains(x.Summary, "its health check failed 3 times") {
+	if x, _ := s.Explain("a", 0); !strings.Contains(x.Summary, "restarted") || !strings.Contains(x.Summary, "its health check failed 3 times") {
 		t.Errorf("explain: %s", x.Summary)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 3, 2)
@@ -161,13 +161,13 @@ func TestFailureAddsOneEvent(t *testing.T) {
 	if count("VMFailed") != 4 || count("VMCrashLoop") != 1 {
 		t.Errorf("%d VMFailed, %d VMCrashLoop", count("VMFailed"), count("VMCrashLoop"))
 	}
-	if f := d.VM("a").Status.LastFailure; f.Attempt != 4 || f.Time == nil {
+	if f := s.VM("a").Status.LastFailure; f.Attempt != 4 || f.Time == nil {
 		t.Errorf("the last failure is %v", f)
 	}
 	// A restarted daemon reports no last failure, which must not erase the stored one.
-	o := observationOf(d.VM("a"), logv1.Phase_PHASE_RUNNING)
-	d.sendReport(FirstID, o)
-	if d.VM("a").Status.LastFailure.GetAttempt() != 4 {
+	o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
+	s.sendReport("n1", o)
+	if s.VM("a").Status.LastFailure.GetAttempt() != 4 {
 		t.Error("a restart of the daemon forgot why the VM was restarted")
 	}
 }

@@ -25,9 +25,9 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 	for _, wrong := range []fields{{"NodeId": FirstID}, {"NodeId": 99}, {"Epoch": 1}, {"Epoch": 3}, {"BootId": ""}} {
 		s.ignore(edited(boot, wrong))
 	}
-	for _, before := range []func(scene){
-		func(s scene) { s.suspect("ant", true) },
-		func(s scene) { s.apply(s.bootOf("ant", "clone", "dmi:other")) },
+	for _, before := range []func(*scene){
+		func(s *scene) { s.suspect("ant", true) },
+		func(s *scene) { s.apply(s.bootOf("ant", "clone", "dmi:other")) },
 	} {
 		s := s.fork()
 		before(s)

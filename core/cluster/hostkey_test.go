@@ -13,7 +13,7 @@ func hostKeyOp(vm, public string) *logv1.SetHostKeyOp {
 }
 
 func TestHostKeyIsValidatedAndReplacedOnlyByName(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	longest := strings.Repeat("k", maxHostKeyBytes-5)
 	s.refuseInvalid(hostKeyOp("-", "public"), "name")
 	for _, op := range []*logv1.SetHostKeyOp{hostKeyOp("web", ""), hostKeyOp("web", longest+"k"), {Key: &logv1.HostKey{Vm: "web", PublicKey: "public"}}} {
@@ -28,13 +28,13 @@ func TestHostKeyIsValidatedAndReplacedOnlyByName(t *testing.T) {
 }
 
 func TestVMRunsOnTargetOnlyDuringItsMove(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	wantHosts := func(vm *logv1.VM, ant, bee bool) {
 		t.Helper()
-		wantValues(t, []bool{RunsOn(vm, s.ant), RunsOn(vm, s.bee), RunsOn(vm, FirstID)}, ant, bee, false)
+		wantValues(t, []bool{RunsOn(vm, s.id("ant")), RunsOn(vm, s.id("bee")), RunsOn(vm, FirstID)}, ant, bee, false)
 	}
 	wantHosts(s.runVM("web", imageSpec()), true, false)
 	wantHosts(s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm(), true, true)
-	s.advanceToSwitch(t)
+	s.advanceToSwitch()
 	wantHosts(s.VM("web"), false, true)
 }

@@ -39,13 +39,10 @@ func TestUnsupportedFeatureIsRefused(t *testing.T) {
 }
 
 // reportHypervisors reports the hypervisors of node 1, and whether its KVM is usable.
-func (d *driver) reportHypervisors(usable bool, list ...*logv1.HypervisorFact) {
+func (s *scene) reportHypervisors(usable bool, list ...*logv1.HypervisorFact) {
 	f := defaultFacts()
 	f.Hypervisors, f.Nix, f.Kvm = list, true, &logv1.KVM{Usable: usable}
-	n := d.Node(1)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-		NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f,
-	}}})
+	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 }
 
 func TestPlacementRequiresCapableHypervisor(t *testing.T) {
@@ -74,25 +71,25 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		// The hypervisor of a flake is unknown until it is built.
 		{"flake", `{"flake":{"ref":"github:a/b"}}`, "", false, nil},
 	} {
-		d := newDriver()
-		d.bootHost(1)
-		d.reportHypervisors(c.usable, c.has...)
-		fixture{d, t}.reportNetwork(1, rootNetwork("n1"))
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{
+		s := singleNodeScene(t)
+		s.bootHost("n1")
+		s.reportHypervisors(c.usable, c.has...)
+		s.reportNetwork("n1", rootNetwork("n1"))
+		s.apply(&logv1.AnnounceOp{
 			Digest: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", Size: 1000, NodeId: 1,
-		}}})
-		resp := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: c.name, Spec: specOf(t, c.spec)}}})
+		})
+		resp := s.request(&logv1.CreateVMOp{Name: c.name, Spec: specOf(t, c.spec)})
 		if resp.Error != nil {
 			t.Fatalf("%s: %v", c.name, resp.Error)
 		}
-		e, err := d.Explain(c.name, 0)
+		e, err := s.Explain(c.name, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != c.why {
 			t.Errorf("%s: %q, want %q", c.name, got, c.why)
 		}
-		if placed := d.VM(c.name).Placement != nil; placed != (c.why == "") {
+		if placed := s.VM(c.name).Placement != nil; placed != (c.why == "") {
 			t.Errorf("%s: placed is %v", c.name, placed)
 		}
 	}
@@ -100,15 +97,15 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 
 // Once a flake's runner turns out to need KVM, hosts without KVM no longer fit.
 func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
-	d := newDriver()
-	d.bootHost(1)
-	d.reportHypervisors(false)
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)}}})
-	vm := d.VM("f")
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.reportHypervisors(false)
+	s.request(&logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)})
+	vm := s.VM("f")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}
-	d.sendReport(1, o)
-	e, _ := d.Explain("f", 0)
+	s.sendReport("n1", o)
+	e, _ := s.Explain("f", 0)
 	if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != "has no usable KVM, which Firecracker needs" {
 		t.Errorf("%q", got)
 	}
@@ -116,23 +113,23 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 
 // A VM stays paused until it is resumed, stopped or restarted.
 func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
-	d := newDriver()
-	d.bootHost(1)
-	d.sendRequest(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
 	pause := func(name string, paused bool) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: name, Paused: paused}}}).GetError()
+		return s.request(&logv1.PauseOp{Name: name, Paused: paused}).GetError()
 	}
 	power := func(run, restart bool) {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: run, Restart: restart}}})
+		s.request(&logv1.PowerOp{Name: "a", Run: run, Restart: restart})
 	}
 	assigned := func() *logv1.Assignment {
-		_, list := d.Assignments(1, 0)
+		_, list := s.Assignments(1, 0)
 		return list[0]
 	}
 	told := func(want ...string) { // a repeated request adds no event
 		t.Helper()
 		var got []string
-		d.Events(0, func(e *logv1.Event) bool {
+		s.Events(0, func(e *logv1.Event) bool {
 			if strings.HasSuffix(e.Type, "Ordered") {
 				got = append(got, e.Type+" "+e.Vm+" "+e.Node)
 			}
@@ -142,30 +139,30 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 			t.Errorf("events %q, want %q", got, want)
 		}
 	}
-	before := d.VM("a").AssignmentRevision
-	if err := pause("a", true); err != nil || !d.VM("a").Paused || !assigned().Paused || d.VM("a").AssignmentRevision == before {
-		t.Fatal(err, d.VM("a"))
+	before := s.VM("a").AssignmentRevision
+	if err := pause("a", true); err != nil || !s.VM("a").Paused || !assigned().Paused || s.VM("a").AssignmentRevision == before {
+		t.Fatal(err, s.VM("a"))
 	}
-	before = d.VM("a").AssignmentRevision
-	if err := pause("a", true); err != nil || d.VM("a").AssignmentRevision != before {
+	before = s.VM("a").AssignmentRevision
+	if err := pause("a", true); err != nil || s.VM("a").AssignmentRevision != before {
 		t.Error("what is paused was told again", err)
 	}
-	if e, _ := d.Explain("a", 0); !strings.Contains(e.Summary, "the VM is paused until 'blixard vm resume a'") {
+	if e, _ := s.Explain("a", 0); !strings.Contains(e.Summary, "the VM is paused until 'blixard vm resume a'") {
 		t.Error(e.Summary)
 	}
 	power(true, true)
-	if d.VM("a").Paused || assigned().Paused {
+	if s.VM("a").Paused || assigned().Paused {
 		t.Error("a restart ends no pause")
 	}
 	if err := pause("a", true); err != nil {
 		t.Error(err)
 	}
-	if err := pause("a", false); err != nil || d.VM("a").Paused {
+	if err := pause("a", false); err != nil || s.VM("a").Paused {
 		t.Error(err)
 	}
 	_ = pause("a", true)
 	power(false, false)
-	if err := pause("a", true); err.GetCode() != logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION || d.VM("a").Paused {
+	if err := pause("a", true); err.GetCode() != logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION || s.VM("a").Paused {
 		t.Error(err)
 	}
 	if err := pause("a", false); err.GetMessage() != "the VM a is stopped, so there is nothing to resume" || err.GetAdvice() != "'blixard vm start a' starts it" {
@@ -178,7 +175,7 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 	told("VMPauseOrdered a n1", "VMRestartOrdered a n1", "VMPauseOrdered a n1", "VMResumeOrdered a n1", "VMPauseOrdered a n1", "VMStopOrdered a n1")
 	// A pause is refused if the host's hypervisor does not support it.
 	power(true, false)
-	d.reportHypervisors(true, &logv1.HypervisorFact{
+	s.reportHypervisors(true, &logv1.HypervisorFact{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Capabilities: []logv1.Capability{logv1.Capability_CAPABILITY_PROGRAM},
 	})
 	if err := pause("a", true); err.GetMessage() != "the VM a can't be paused: the process on its host n1 does not support pause" {

@@ -100,7 +100,7 @@ func TestPendingVMsAreOrderedByPriorityAndAge(t *testing.T) {
 }
 
 func TestEachResourceIsIndexedByItsLastRevision(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	for kind, name := range siteResources {
 		r := s.Resource(kind, name)
 		wantIndexesFollow[proto.Message](t, keyOf(r), func(before, _ *State) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -16,8 +17,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// These invariants hold after every entry. driver.applyNext checks them in every test that uses a
-// driver. A check returns a description of the violation, or "".
+// These invariants hold after every entry. scene.apply checks them.
+// A check returns a description of the violation, or "".
 
 // invariants holds the state of the checks between two entries.
 type invariants struct {
@@ -26,75 +27,76 @@ type invariants struct {
 	// tampered disables the checks, for tests that modify records directly.
 	tampered bool
 	entries  int
-	// prompt enables the checks that each entry has all its effects at once. Random commands don't
+	// skipsSteps disables the checks that each entry has all its effects at once. Random commands don't
 	// pass them, because their hosts skip steps of a migration.
-	prompt bool
-	orders map[string]*logv1.Assignment // before the entry
-	stored map[string]Change            // by key, the last change with its encoding at that time
+	skipsSteps bool
+	orders     map[string]*logv1.Assignment // before the entry
+	stored     map[string]Change            // by key, the last change with its encoding at that time
 }
 
-// checkInvariants panics if the newest entry has broken a rule.
-func (d *driver) checkInvariants(cmd *logv1.Command, resp *logv1.Response, changes []Change) {
-	if !d.shouldCheck() {
+// checkInvariants fails the test if the newest entry has broken a rule.
+func (s *scene) checkInvariants(cmd *logv1.Command, resp *logv1.Response, changes []Change) {
+	if !s.shouldCheck() {
 		return
 	}
 	says := func(why string) {
 		if why != "" {
-			panic(fmt.Sprintf("entry %d (%T): %s", d.index, cmd.GetOp(), why))
+			s.t.Fatalf("entry %d (%T): %s\n%s", s.index, cmd.GetOp(), why, debug.Stack())
 		}
 	}
 	for _, c := range changes {
-		d.known.names.Add(c.Record)
+		s.known.names.Add(c.Record)
 	}
-	d.known.names.Add(resp.GetVm())
+	s.known.names.Add(resp.GetVm())
 	for _, c := range changes {
 		switch r := c.Record.(type) {
 		case *logv1.Event:
-			says(d.known.names.Event(r))
+			says(s.known.names.Event(r))
 		case *logv1.VM:
-			says(d.known.names.Status(r.Status))
-			says(d.checkUserFields(cmd, r))
+			says(s.known.names.Status(r.Status))
+			says(s.checkUserFields(cmd, r))
 		}
 	}
-	says(d.known.names.Error(resp.GetError()))
-	says(d.checkResponse(cmd, resp))
-	says(d.checkImmutable(changes))
-	says(d.checkReferences())
-	says(d.checkHostTotals())
-	says(d.checkDeliveries())
-	says(d.checkTargetLeases())
-	if d.known.prompt {
-		says(d.checkOrders(cmd))
-		says(d.checkNothingOverlooked())
+	says(s.known.names.Error(resp.GetError()))
+	says(s.checkResponse(cmd, resp))
+	says(s.checkImmutable(changes))
+	says(s.checkReferences())
+	says(s.checkHostTotals())
+	says(s.checkDeliveries())
+	says(s.checkTargetLeases())
+	if !s.known.skipsSteps {
+		says(s.checkOrders(cmd))
+		says(s.checkNothingOverlooked())
 	}
-	if d.index%4 == 0 || d.index < 12 { // the slow checks run less often
-		says(d.checkIndexes())
-		says(d.checkQueries())
+	if s.index%4 == 0 || s.index < 12 { // the slow checks run less often
+		says(s.checkIndexes())
+		says(s.checkQueries())
 	}
 }
 
 // shouldCheck reports whether to check the current entry. Long tests check only their first entries.
-func (d *driver) shouldCheck() bool { return !d.known.tampered && d.known.entries < 150 }
+func (s *scene) shouldCheck() bool { return !s.known.tampered && s.known.entries < 150 }
 
 // rememberVMs saves the VMs before an entry is applied.
-func (d *driver) rememberVMs() {
-	if d.known.entries++; d.known.prompt && d.shouldCheck() {
-		d.known.orders = d.urgentOrders()
+func (s *scene) rememberVMs() {
+	s.known.entries++
+	if !s.known.skipsSteps && s.shouldCheck() {
+		s.known.orders = s.urgentOrders()
 	}
-	if d.known.vms = map[string]*logv1.VM{}; !d.shouldCheck() {
+	if s.known.vms = map[string]*logv1.VM{}; !s.shouldCheck() {
 		return
 	}
-	d.VMs("", func(vm *logv1.VM) bool {
-		d.known.vms[vm.Name] = vm
+	s.VMs("", func(vm *logv1.VM) bool {
+		s.known.vms[vm.Name] = vm
 		return true
 	})
 }
 
 // checkTargetLeases checks that no placement waits for a later entry to get the right class of lease.
-func (d *driver) checkTargetLeases() (why string) {
-	d.VMs("", func(vm *logv1.VM) bool {
+func (s *scene) checkTargetLeases() (why string) {
+	s.VMs("", func(vm *logv1.VM) bool {
 		for _, at := range sidesOf(vm) {
-			if want := d.leaseFor(vm, d.Node(at.p.GetNodeId())); at.p != nil && at.p.TargetLease != want {
+			if want := s.leaseFor(vm, s.Node(at.p.GetNodeId())); at.p != nil && at.p.TargetLease != want {
 				why = fmt.Sprintf("%s has the placement %v, and needs the lease %v", vm.Name, at.p, want)
 			}
 		}
@@ -105,23 +107,23 @@ func (d *driver) checkTargetLeases() (why string) {
 
 // checkImmutable checks that the records which an entry replaces were not modified. Frozen states
 // still refer to them. The cluster's own record is exempt, because tests change it between entries.
-func (d *driver) checkImmutable(changes []Change) string {
-	if d.known.stored == nil {
-		d.known.stored = map[string]Change{}
+func (s *scene) checkImmutable(changes []Change) string {
+	if s.known.stored == nil {
+		s.known.stored = map[string]Change{}
 	}
 	for _, c := range changes {
-		if old := d.known.stored[c.Key]; old.Record != nil && c.Key != metaKey && !bytes.Equal(old.Value(), encodeRecord(old.Record)) {
+		if old := s.known.stored[c.Key]; old.Record != nil && c.Key != metaKey && !bytes.Equal(old.Value(), encodeRecord(old.Record)) {
 			return fmt.Sprintf("the record %q of the entry %d was modified to %v", c.Key, old.Index, old.Record)
 		}
 		c.Value()
-		d.known.stored[c.Key] = c
+		s.known.stored[c.Key] = c
 	}
 	return ""
 }
 
 // checkUserFields checks that only an entry about a VM changes the fields that its user controls.
-func (d *driver) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
-	was := d.known.vms[is.Name]
+func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
+	was := s.known.vms[is.Name]
 	if _, name := record.SubjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
 	}
@@ -161,9 +163,9 @@ func (d *driver) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 }
 
 // checkResponse compares the response to a mutation with the request.
-func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
+func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 	r := resultOf(resp)
-	if r == nil || resp.GetError() != nil || cmd.GetRequestId() == "" || resp.Revision != d.index {
+	if r == nil || resp.GetError() != nil || cmd.GetRequestId() == "" || resp.Revision != s.index {
 		return ""
 	}
 	if kind, name := record.SubjectOf(cmd); kind != 0 && kind != logv1.Kind_KIND_IMAGE && cmd.GetCloneSnapshot() == nil && cmd.GetRestoreSnapshot() == nil && cmd.GetRemoveNode() == nil {
@@ -203,33 +205,33 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 }
 
 // checkReferences recounts the references of each artifact.
-func (d *driver) checkReferences() string {
+func (s *scene) checkReferences() string {
 	uses := map[string]uint32{}
 	add := func(spec *logv1.VMSpec, pins *logv1.Pins) {
 		for _, a := range record.InputArtifacts(spec, pins) {
 			uses[a.Digest]++
 		}
 	}
-	add(nil, d.meta.Pins)
-	for _, k := range d.Kernels() {
+	add(nil, s.meta.Pins)
+	for _, k := range s.Kernels() {
 		if uses[k.Kernel.Digest]++; k.Modules != nil {
 			uses[k.Modules.Digest]++
 		}
 		uses[k.Initrd.Digest]++
 	}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		add(vm.Spec, vm.Pins)
-		for _, g := range d.History(vm.Name) {
+		for _, g := range s.History(vm.Name) {
 			add(g.Spec, g.Pins)
 		}
 		return true
 	})
-	d.Snapshots(func(p *logv1.VMSnapshot) bool {
+	s.Snapshots(func(p *logv1.VMSnapshot) bool {
 		add(p.Spec, nil)
 		return true
 	})
 	why := ""
-	d.Artifacts(func(a *logv1.ArtifactRecord) bool {
+	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if a.References != uses[a.Digest] || (a.References > 0) != (a.UnusedSince == 0) {
 			why = fmt.Sprintf("%d need the file, and its record is %v", uses[a.Digest], a)
 		}
@@ -239,7 +241,7 @@ func (d *driver) checkReferences() string {
 }
 
 // checkHostTotals recomputes each host's allocation from its placements, snapshots and volumes.
-func (d *driver) checkHostTotals() string {
+func (s *scene) checkHostTotals() string {
 	sums := map[uint64]*logv1.HostState{}
 	of := func(node uint64) *logv1.HostState {
 		if sums[node] == nil {
@@ -247,7 +249,7 @@ func (d *driver) checkHostTotals() string {
 		}
 		return sums[node]
 	}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		for _, at := range sidesOf(vm) {
 			if p := at.p; p != nil {
 				h := of(p.NodeId)
@@ -257,11 +259,11 @@ func (d *driver) checkHostTotals() string {
 		}
 		return true
 	})
-	d.Snapshots(func(p *logv1.VMSnapshot) bool {
+	s.Snapshots(func(p *logv1.VMSnapshot) bool {
 		of(p.NodeId).Allocated.DiskMib += p.DiskMib
 		return true
 	})
-	d.Volumes(func(v *logv1.ClusterVolume) bool {
+	s.Volumes(func(v *logv1.ClusterVolume) bool {
 		of(v.NodeId).Allocated.DiskMib += record.VolumeMiB(v)
 		for _, c := range v.Copies {
 			of(c.NodeId).Allocated.DiskMib += record.CopyMiB(v, c.SizeMib)
@@ -269,7 +271,7 @@ func (d *driver) checkHostTotals() string {
 		return true
 	})
 	why := ""
-	d.Nodes(func(n *logv1.Node) bool {
+	s.Nodes(func(n *logv1.Node) bool {
 		a, h := n.GetHost().GetAllocated(), of(n.Id)
 		if n.Host != nil && (a.GetVcpus() != h.Allocated.Vcpus || a.GetMemoryMib() != h.Allocated.MemoryMib || a.GetDiskMib() != h.Allocated.DiskMib || n.Host.Instances != h.Instances) {
 			why = fmt.Sprintf("%s holds %v of %d VMs, and its record says %v of %d", n.Name, h.Allocated, h.Instances, a, n.Host.Instances)
@@ -280,32 +282,32 @@ func (d *driver) checkHostTotals() string {
 }
 
 // checkDeliveries compares the news for watchers and the hosts' assignments with the state.
-func (d *driver) checkDeliveries() string {
-	news, ok := d.Since(d.index-1, false)
+func (s *scene) checkDeliveries() string {
+	news, ok := s.Since(s.index-1, false)
 	if !ok {
 		return ""
 	}
 	why := ""
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		heard := slices.ContainsFunc(news.VMs, func(o *logv1.VM) bool { return o.Uid == vm.Uid })
-		if vm.Revision == d.index && !heard {
+		if vm.Revision == s.index && !heard {
 			why = fmt.Sprintf("the entry has changed the VM %s, and no watcher hears of it", vm.Name)
 		}
 		return why == ""
 	})
-	d.Nodes(func(n *logv1.Node) bool {
+	s.Nodes(func(n *logv1.Node) bool {
 		if n.Host == nil || why != "" {
 			return why == ""
 		}
-		_, list := d.Assignments(n.Id, 0)
+		_, list := s.Assignments(n.Id, 0)
 		var is, want []string
 		for _, a := range list {
 			is = append(is, a.Uid)
-			if vm := d.VMByUID(a.Uid); vm.Name != a.Name || a.Migration != nil && d.Node(a.Migration.PeerNodeId).GetAddress() != a.Migration.PeerAddress {
+			if vm := s.VMByUID(a.Uid); vm.Name != a.Name || a.Migration != nil && s.Node(a.Migration.PeerNodeId).GetAddress() != a.Migration.PeerAddress {
 				why = fmt.Sprintf("%s is assigned %v", n.Name, a)
 			}
 		}
-		d.Placed(n.Id, func(vm *logv1.VM) bool {
+		s.Placed(n.Id, func(vm *logv1.VM) bool {
 			want = append(want, vm.Uid)
 			return true
 		})
@@ -319,10 +321,10 @@ func (d *driver) checkDeliveries() string {
 }
 
 // urgentOrders returns the parts of each assignment that a host must receive at once, by host and uid.
-func (d *driver) urgentOrders() map[string]*logv1.Assignment {
+func (s *scene) urgentOrders() map[string]*logv1.Assignment {
 	orders := map[string]*logv1.Assignment{}
-	for _, id := range d.hostsByID() {
-		_, list := d.Assignments(id, 0)
+	for _, id := range s.hostsByID() {
+		_, list := s.Assignments(id, 0)
 		for _, a := range list {
 			o := &logv1.Assignment{Revision: a.Revision, Incarnation: a.Incarnation, Remove: a.Remove, Lease: a.Lease, LeaseMs: a.LeaseMs}
 			if !a.Remove {
@@ -339,9 +341,9 @@ func (d *driver) urgentOrders() map[string]*logv1.Assignment {
 
 // checkOrders checks that each changed assignment has the revision of the entry. After a restore,
 // hosts get all assignments with their next epoch.
-func (d *driver) checkOrders(cmd *logv1.Command) string {
-	for key, is := range d.urgentOrders() {
-		if was := d.known.orders[key]; is.Revision != d.index && cmd.GetRestore() == nil && !proto.Equal(was, is) {
+func (s *scene) checkOrders(cmd *logv1.Command) string {
+	for key, is := range s.urgentOrders() {
+		if was := s.known.orders[key]; is.Revision != s.index && cmd.GetRestore() == nil && !proto.Equal(was, is) {
 			return fmt.Sprintf("the assignment %s was %v, and is %v without a new revision", key, was, is)
 		}
 	}
@@ -349,15 +351,15 @@ func (d *driver) checkOrders(cmd *logv1.Command) string {
 }
 
 // checkNothingOverlooked checks that another pass over waiting VMs and drains would move no VM.
-func (d *driver) checkNothingOverlooked() string {
-	if d.State.NeedsPlaceOp() || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
+func (s *scene) checkNothingOverlooked() string {
+	if s.NeedsPlaceOp() || s.idx.PendingVMs.Len()+s.idx.DrainedNodes.Len() == 0 {
 		return ""
 	}
-	s, why := d.Freeze(), ""
-	s.meta = logv1.Shallow(s.meta)
-	s.lastTx().retryPending()
-	s.Apply(d.index+1, d.term, commandOf(&logv1.PlaceOp{}))
-	s.Events(d.index, func(e *logv1.Event) bool {
+	next, why := s.Freeze(), ""
+	next.meta = logv1.Shallow(next.meta)
+	next.lastTx().retryPending()
+	next.Apply(s.index+1, s.term, commandOf(&logv1.PlaceOp{}))
+	next.Events(s.index, func(e *logv1.Event) bool {
 		why = fmt.Sprintf("only another pass leads to %v", e)
 		return false
 	})
@@ -365,9 +367,9 @@ func (d *driver) checkNothingOverlooked() string {
 }
 
 // checkIndexes compares all indexes with those of a state that is loaded from the same records.
-func (d *driver) checkIndexes() string {
+func (s *scene) checkIndexes() string {
 	fresh, err := Load(func(yield func(k, v []byte) bool) {
-		for _, r := range d.Encode().Records {
+		for _, r := range s.Encode().Records {
 			if !yield(r.Key, r.Value) {
 				return
 			}
@@ -376,7 +378,7 @@ func (d *driver) checkIndexes() string {
 	if err != nil {
 		return err.Error()
 	}
-	is, want := d.dumpIndexes(), fresh.dumpIndexes()
+	is, want := s.dumpIndexes(), fresh.dumpIndexes()
 	for i := range is {
 		if is[i] != want[i] {
 			return fmt.Sprintf("an index is %q, and loaded %q", is[i], want[i])
@@ -400,35 +402,35 @@ func (x *sortedIndex[K, V]) String() string {
 }
 
 // checkQueries compares the results of Explain and DrainMoves with the state.
-func (d *driver) checkQueries() string {
+func (s *scene) checkQueries() string {
 	why := ""
-	d.VMs("", func(vm *logv1.VM) bool {
-		e, err := d.Explain(vm.Name, 0)
+	s.VMs("", func(vm *logv1.VM) bool {
+		e, err := s.Explain(vm.Name, 0)
 		if err != nil || strings.Contains(e.Summary, "%!") {
 			why = fmt.Sprintf("%s is explained as %v: %v", vm.Name, e, err)
 			return false
 		}
 		for _, v := range e.Verdicts {
-			waits := record.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
+			waits := record.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !s.meta.PlaceMore && vm.GetMigration().GetOther() == nil
 			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}
 		}
 		return why == ""
 	})
-	d.Nodes(func(n *logv1.Node) bool {
+	s.Nodes(func(n *logv1.Node) bool {
 		if n.Host == nil || why != "" {
 			return why == ""
 		}
 		var moves []string
-		for _, m := range d.DrainMoves(d.index%2 == 0, n) {
+		for _, m := range s.DrainMoves(s.index%2 == 0, n) {
 			moves = append(moves, m.Vm)
-			if to := d.NodeByName(m.Node); m.From != n.Name || m.Node != "" && (to == nil || to == n) || strings.Contains(m.Message, "%!") {
+			if to := s.NodeByName(m.Node); m.From != n.Name || m.Node != "" && (to == nil || to == n) || strings.Contains(m.Message, "%!") {
 				why = fmt.Sprintf("a drain of %s would be %v", n.Name, m)
 			}
 		}
 		var placed []string
-		d.Placed(n.Id, func(vm *logv1.VM) bool {
+		s.Placed(n.Id, func(vm *logv1.VM) bool {
 			placed = append(placed, vm.Name)
 			return true
 		})
@@ -454,11 +456,11 @@ func TestInvariantsInDialogues(t *testing.T) {
 
 // A state that was written into a backup and read again continues as the original.
 func TestStateFromBackupAppliesIdentically(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
 	var file bytes.Buffer
-	if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
+	if err := s.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
 		t.Fatal(err)
 	}
 	_, again, err := ReadBackup(&file)
@@ -466,9 +468,9 @@ func TestStateFromBackupAppliesIdentically(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := createOp("b", 64, 1)
-	d.sendRequest(cmd)
-	again.Apply(d.index, d.term, cmd)
-	if again.Hash() != d.Hash() {
+	s.request(cmd)
+	again.Apply(s.index, s.term, cmd)
+	if again.Hash() != s.Hash() {
 		t.Fatal("the states differ")
 	}
 }

@@ -14,15 +14,15 @@ func TestLevelRisesToLowestOfMembers(t *testing.T) {
 	base.apply(&logv1.LevelOp{NodeId: FirstID, Level: Level + 3})
 	wantFields(t, base.apply(&logv1.LevelOp{NodeId: base.id("bee"), Level: Level + 2}).GetNode(), fields{"Level": Level + 2})
 	base.wantEvents()
-	for _, last := range []func(scene){
-		func(s scene) { s.apply(&logv1.LevelOp{NodeId: s.id("ant"), Level: Level + 4}) },
-		func(s scene) { s.loseHost("ant") },
-		func(s scene) {
+	for _, last := range []func(*scene){
+		func(s *scene) { s.apply(&logv1.LevelOp{NodeId: s.id("ant"), Level: Level + 4}) },
+		func(s *scene) { s.loseHost("ant") },
+		func(s *scene) {
 			s.accept(&logv1.DeleteVMOp{Name: "web"})
 			s.observe("web", asRemoved)
 			s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 		},
-		func(s scene) { // a lost server applies entries as long as it is in the configuration
+		func(s *scene) { // a lost server applies entries as long as it is in the configuration
 			s.editNode("ant", fields{"Server": serverVoter})
 			s.loseHost("ant")
 			s.configure([]string{"server"})

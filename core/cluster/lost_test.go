@@ -31,10 +31,10 @@ func TestConfirmOffNeedsUnresponsiveHost(t *testing.T) {
 
 func TestLostNodeRemainsUntilItsLastVMIsFenced(t *testing.T) {
 	s := webScene(t, statefulSpec())
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.runVM("cache", statelessSpec())
 	s.runVM("old", statefulSpec())
-	s.requestCordon("bee", false)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: false})
 	s.accept(&logv1.DeleteVMOp{Name: "old"})
 	s.accept(&logv1.PauseOp{Name: "web", Paused: true})
 	s.loseHost("ant")
@@ -73,11 +73,11 @@ func TestRemovalConfirmsOffOnlyForUnresponsiveMachine(t *testing.T) {
 func TestFreeNameIsValidAndUnused(t *testing.T) {
 	long := strings.Repeat("x", vmspec.MaxName-6)
 	s := newScene(t, "ant", "ant-lost", "ant-lost-2")
-	wantEqual(t, s.State.freeName("ant", ""), "ant-2")
+	wantEqual(t, s.freeName("ant", ""), "ant-2")
 	for name, want := range map[string]string{
 		"bee": "bee-lost", "ant": "ant-lost-3", long + "y": long + "y-lost", long + "yz": long + "y-lost", long + "-z": long + "-lost",
 	} {
-		wantEqual(t, s.State.freeName(name, "-lost"), want)
+		wantEqual(t, s.freeName(name, "-lost"), want)
 	}
 }
 
@@ -127,8 +127,8 @@ func TestVMThatBeginsToWaitOnLostHostStartsOnlyWithNewDisks(t *testing.T) {
 	s.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": wait})))
 	s.fence("ant-lost", epochFenced, epochFencedLong)
 	s.wantVM("web", fields{"Run": false, "Placement": nil})
-	wantRefused(t, s.requestStart("web"), "can't start without")
-	wantAccepted(t, s.requestStart("web", "data", "logs"))
+	s.refuseWith(startOp("web"), "can't start without")
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data", "logs"}})
 	s.wantHost("web", "bee")
 }
 

@@ -15,18 +15,18 @@ import (
 
 // A server that is still joining does not count.
 func TestOnlyVoterCannotBeRemoved(t *testing.T) {
-	d := newDriver()
-	d.index++
-	d.Reconfigure(d.index, d.term, []uint64{FirstID}, nil, nil)
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, Level: 1}}})
+	s := singleNodeScene(t)
+	s.index++
+	s.Reconfigure(s.index, s.term, []uint64{FirstID}, nil, nil)
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, Level: 1})
 	remove := func() *logv1.Response {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}})
+		return s.request(&logv1.RemoveNodeOp{Name: "n1"})
 	}
 	if r := remove(); r.Error == nil {
 		t.Fatal("the only voter was removed")
 	}
-	d.index++
-	d.Reconfigure(d.index, d.term, []uint64{FirstID, d.NodeByName("n2").Id}, nil, nil)
+	s.index++
+	s.Reconfigure(s.index, s.term, []uint64{FirstID, s.NodeByName("n2").Id}, nil, nil)
 	if r := remove(); r.Error != nil {
 		t.Fatal(fmt.Sprint(r.Error))
 	}
@@ -34,19 +34,18 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 
 // Deleting a VM on a fenced host frees its resources, and advances the node's revision for watchers.
 func TestDeleteOnFencedHostUpdatesNode(t *testing.T) {
-	d := newDriver()
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
-	host := d.NodeByName("n2").Id
-	d.bootHost(host)
-	d.sendRequest(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_WAIT))
-	d.fenceHost(host, false)
-	d.fenceHost(host, true)
-	if d.VM("a").GetPlacement() == nil {
+	s := singleNodeScene(t)
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1})
+	host := s.NodeByName("n2").Id
+	s.bootHost("n2")
+	s.request(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_WAIT))
+	s.fence("n2", epochFenced, epochFencedLong)
+	if s.VM("a").GetPlacement() == nil {
 		t.Fatal("it does not wait for its host")
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	if n := d.Node(host); d.VM("a") != nil || n.Host.Instances != 0 || n.Revision != d.index {
-		t.Errorf("entry %d left %v", d.index, n)
+	s.request(&logv1.DeleteVMOp{Name: "a"})
+	if n := s.Node(host); s.VM("a") != nil || n.Host.Instances != 0 || n.Revision != s.index {
+		t.Errorf("entry %d left %v", s.index, n)
 	}
 }
 
@@ -62,7 +61,7 @@ func nodeOp(name string, server, host bool) *logv1.AddNodeOp {
 }
 
 // configure applies a change of the Raft configuration.
-func (s scene) configure(voters []string, learners ...string) {
+func (s *scene) configure(voters []string, learners ...string) {
 	ids := func(names []string) (list []uint64) {
 		for _, name := range names {
 			list = append(list, s.id(name))
@@ -130,7 +129,7 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 	s.refuse(&logv1.RemoveNodeOp{Name: "bee", NodeId: FirstID}, codeNotFound, text.NodeReplaced, "bee")
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasVMs, 1, "ant")
 	full := s.fork()
-	wantAccepted(t, full.requestVolume("store", 30, "bee"))
+	full.accept(volumeOp("store", 30, "bee"))
 	full.refuse(op, codePrecondition, text.NodeHasVolumes, 1, "bee")
 	full.loseHost("bee")
 
@@ -146,7 +145,7 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 }
 
 // invitation returns the credential of a machine with a new key and an invitation.
-func (s scene) invitation(role logv1.NodeRole) *logv1.Credential {
+func (s *scene) invitation(role logv1.NodeRole) *logv1.Credential {
 	c := s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
 	c.Key = fmt.Sprint("key", s.index)
 	return c
@@ -198,8 +197,8 @@ func TestNodeTakesAddressOfLostNode(t *testing.T) {
 
 func TestHostWithOldCopyOfVolumeIsNotRemoved(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.requestVolume("store", 30, "ant")
-	s.reportInventory(s.id("ant"), 1)
+	s.request(volumeOp("store", 30, "ant"))
+	s.reportInventory("ant", 1)
 	s.runVM("web", specWithVolumes("store"))
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	s.advanceTo(done)

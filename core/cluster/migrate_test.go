@@ -23,49 +23,30 @@ type moves struct {
 }
 
 // setUp sets up two hosts with a VM that could move.
-func (m *moves) setUp(t *rapid.T, d *driver) {
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "h", Address: "a", Host: true, Level: 1}}})
-	d.bootHost(d.NodeByName("h").Id)
-	d.createRunning(t, "a", 500)
+func (m *moves) setUp(t *rapid.T, s *scene) {
+	s.request(&logv1.AddNodeOp{Name: "h", Address: "a", Host: true, Level: 1})
+	s.bootHost("h")
+	s.createRunning("a", 500)
 }
 
 // createRunning creates an image VM and reports it as running.
-func (d *driver) createRunning(t interface{ Fatal(...any) }, name string, memory uint64) {
+func (s *scene) createRunning(name string, memory uint64) {
 	spec := imageSpec()
 	spec.MemoryMib, spec.OnHostLoss = memory, 1
-	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}}); r.Error != nil {
-		t.Fatal(r.Error)
-	}
-	d.reportRunning(name)
-}
-
-// reportRunning reports a VM as running with its current spec.
-func (d *driver) reportRunning(name string) {
-	vm := d.VM(name)
-	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = vm.SpecGeneration
-	d.sendReport(vm.Placement.NodeId, o)
-}
-
-func (d *driver) requestMigration(name, to string) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, To: to}}})
-}
-
-func (d *driver) requestCancel(name string, expired bool) *logv1.Response {
-	op := &logv1.CancelMigrationOp{Name: name, Expired: expired}
-	return d.sendRequest(&logv1.Command{Op: &logv1.Command_CancelMigration{CancelMigration: op}})
+	s.accept(&logv1.CreateVMOp{Name: name, Spec: spec})
+	s.observe(name)
 }
 
 // reportStep reports a migration step from the source or the target.
-func (d *driver) reportStep(vm *logv1.VM, source bool, step logv1.MigrationStep) {
-	node, o := d.sideObservation(vm, source)
+func (s *scene) reportStep(vm *logv1.VM, source bool, step logv1.MigrationStep) {
+	node, o := s.sideObservation(vm, source)
 	o.Migration = &logv1.MigrationReport{Id: vm.Migration.Id, Step: step, Message: "for a reason"}
-	d.sendReport(node, o)
+	s.sendReport(s.nameOf(node), o)
 }
 
 // sideObservation returns the host and a default observation for the VM's active placement (source)
 // or standby placement.
-func (d *driver) sideObservation(vm *logv1.VM, source bool) (node uint64, o *logv1.Observation) {
+func (s *scene) sideObservation(vm *logv1.VM, source bool) (node uint64, o *logv1.Observation) {
 	if source {
 		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 		o.SpecGeneration = vm.SpecGeneration
@@ -78,72 +59,73 @@ func (d *driver) sideObservation(vm *logv1.VM, source bool) (node uint64, o *log
 	}
 }
 
-func (d *driver) sendSwitch(vm *logv1.VM, id, term uint64) *logv1.Response {
-	return d.applyNext(&logv1.Command{Op: &logv1.Command_Switch{Switch: &logv1.SwitchOp{
+func (s *scene) sendSwitch(vm *logv1.VM, id, term uint64) *logv1.Response {
+	return s.apply(&logv1.SwitchOp{
 		Name: vm.GetName(), Id: id, Term: term,
-		SourceEpoch: d.Node(vm.GetPlacement().GetNodeId()).GetHost().GetEpoch(), TargetEpoch: d.Node(vm.GetMigration().GetOther().GetNodeId()).GetHost().GetEpoch(),
-	}}})
+		SourceEpoch: s.Node(vm.GetPlacement().GetNodeId()).GetHost().GetEpoch(), TargetEpoch: s.Node(vm.GetMigration().GetOther().GetNodeId()).GetHost().GetEpoch(),
+	})
 }
 
 // moveStep applies one random migration command, and returns the kind of release that it may cause.
-func (d *driver) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string) {
-	if d.moves.handed == nil {
-		d.moves.handed, d.moves.loaded = map[uint64]bool{}, map[uint64]bool{}
+func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string) {
+	if s.moves.handed == nil {
+		s.moves.handed, s.moves.loaded = map[uint64]bool{}, map[uint64]bool{}
 	}
 	m := vm.GetMigration()
 	switch {
 	case vm == nil:
 	case kind == "migrate":
 		if p := vm.Placement; p != nil && rapid.Bool().Draw(t, "runs") {
-			d.reportRunning(vm.Name)
+			// A report of disks would set Made in the assignment without a new revision.
+			s.observe(vm.Name, fields{"Disks": nil})
 		}
 		op := &logv1.MigrateVMOp{Name: vm.Name, Offline: rapid.IntRange(0, 3).Draw(t, "offline") == 0, ValidateOnly: rapid.IntRange(0, 5).Draw(t, "validate") == 0}
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: op}})
+		s.request(op)
 	case kind == "cancel":
-		d.requestCancel(vm.Name, rapid.Bool().Draw(t, "expired"))
+		s.request(&logv1.CancelMigrationOp{Name: vm.Name, Expired: rapid.Bool().Draw(t, "expired")})
 	case kind == "switch":
 		id := m.GetId() - uint64(rapid.IntRange(0, 1).Draw(t, "old"))
-		term := d.term - uint64(rapid.IntRange(0, 1).Draw(t, "term"))
+		term := s.term - uint64(rapid.IntRange(0, 1).Draw(t, "term"))
 		before := vm.Placement.GetIncarnation().GetIndex()
-		d.sendSwitch(vm, id, term)
-		if now := d.VM(vm.Name).Placement.GetIncarnation().GetIndex(); now != before && (id != m.GetId() || term != d.term || !d.moves.handed[id] || !d.moves.loaded[id]) {
+		s.sendSwitch(vm, id, term)
+		if now := s.VM(vm.Name).Placement.GetIncarnation().GetIndex(); now != before && (id != m.GetId() || term != s.term || !s.moves.handed[id] || !s.moves.loaded[id]) {
 			t.Fatalf("%s was switched by what switches nothing", vm.Name)
 		}
 	case kind == "move" && m.GetOther() != nil:
 		source := rapid.Bool().Draw(t, "source") && vm.Placement != nil
-		node, o := d.sideObservation(vm, source)
+		node, o := s.sideObservation(vm, source)
 		was := m.State
 		step := rapid.SampledFrom([]logv1.MigrationStep{0, 1, 2, 3, 4, 5}).Draw(t, "step")
 		o.Migration = &logv1.MigrationReport{Id: m.Id - uint64(rapid.IntRange(0, 4).Draw(t, "id")/4), Step: step}
 		if !source && step == 0 {
 			o.Removed, released = true, "ack"
 		}
-		if n := d.Node(node); o.Migration.Id == m.Id && record.IsMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE &&
+		if n := s.Node(node); o.Migration.Id == m.Id && record.IsMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE &&
 			was != logv1.MigrationState_MIGRATION_STATE_CANCELLING {
-			d.moves.handed[m.Id] = d.moves.handed[m.Id] || source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
-			d.moves.loaded[m.Id] = d.moves.loaded[m.Id] || !source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED
+			s.moves.handed[m.Id] = s.moves.handed[m.Id] || source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
+			s.moves.loaded[m.Id] = s.moves.loaded[m.Id] || !source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED
 		}
 		if o.Removed && record.IsMigrating(vm) {
 			released = "" // an unrequested removal releases nothing
 		}
-		d.sendReport(node, o)
+		s.sendReport(s.nameOf(node), o)
 	}
 	return released
 }
 
 // checkRightToRun checks that a target gets the right to run only after hand-over and loading, and
 // that at most one host has it.
-func (d *driver) checkRightToRun(t *rapid.T) {
+func (s *scene) checkRightToRun(t *rapid.T) {
 	right := map[string]uint64{}
-	d.VMs("", func(vm *logv1.VM) bool {
+	s.VMs("", func(vm *logv1.VM) bool {
 		at, m := vm.Placement.GetIncarnation().GetIndex(), vm.Migration
 		right[vm.Uid] = at
-		if was := d.moves.right[vm.Uid]; at != was && at == m.GetId() && m.GetId() != 0 && (!d.moves.handed[at] || !d.moves.loaded[at]) {
+		if was := s.moves.right[vm.Uid]; at != was && at == m.GetId() && m.GetId() != 0 && (!s.moves.handed[at] || !s.moves.loaded[at]) {
 			t.Fatalf("%s has the right to run as %d, which was not handed over and loaded", vm.Name, at)
 		}
 		mayRun := 0
-		d.Nodes(func(n *logv1.Node) bool {
-			_, list := d.Assignments(n.Id, 0)
+		s.Nodes(func(n *logv1.Node) bool {
+			_, list := s.Assignments(n.Id, 0)
 			for _, a := range list {
 				if a.Uid != vm.Uid || a.Remove {
 					continue
@@ -169,53 +151,35 @@ func (d *driver) checkRightToRun(t *rapid.T) {
 		}
 		return true
 	})
-	d.moves.right = right
+	s.moves.right = right
 }
 
-// newMigratingCluster returns a cluster of three hosts, in which the VM web is migrating from n1 to
+// migratingScene returns a cluster of three hosts, in which the VM web is migrating from n1 to
 // n2.
-func newMigratingCluster(t *testing.T) (*driver, *logv1.VM) {
-	d := newDriver()
-	d.qemu = true
-	d.bootHost(FirstID)
+func migratingScene(t *testing.T) (*scene, *logv1.VM) {
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	for _, name := range []string{"n2", "n3"} {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1}}})
-		d.bootHost(d.NodeByName(name).Id)
+		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1})
+		s.bootHost(name)
 	}
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 	for _, n := range []string{"n2", "n3"} {
-		d.requestCordon(n, true)
+		s.request(&logv1.CordonOp{Name: n, Cordoned: true})
 	}
-	d.createRunning(t, "web", 500)
+	s.createRunning("web", 500)
 	for _, n := range []string{"n2", "n3"} {
-		d.requestCordon(n, false)
+		s.request(&logv1.CordonOp{Name: n, Cordoned: false})
 	}
-	if r := d.requestMigration("web", "n2"); r.Error != nil {
-		t.Fatal(r.Error)
-	}
-	return d, d.VM("web")
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "n2"})
+	return s, s.VM("web")
 }
 
-func (d *driver) requestCordon(name string, cordoned bool) {
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: cordoned}}})
-}
-
-// webAssignment returns a host's assignment for the VM web, or nil.
-func (d *driver) webAssignment(node string) *logv1.Assignment {
-	_, list := d.Assignments(d.NodeByName(node).Id, 0)
-	for _, a := range list {
-		if a.Name == "web" {
-			return a
-		}
-	}
-	return nil
-}
-
-func (d *driver) expectMigration(t *testing.T, on string, state logv1.MigrationState) *logv1.VM {
-	t.Helper()
-	vm := d.VM("web")
+func (s *scene) wantMigration(on string, state logv1.MigrationState) *logv1.VM {
+	s.t.Helper()
+	vm := s.VM("web")
 	if vm.GetPlacement().GetNode() != on || vm.GetMigration().GetState() != state {
-		t.Fatalf("it is on %q, %v: %s; want on %q, %v", vm.GetPlacement().GetNode(), vm.GetMigration().GetState(), vm.GetMigration().GetMessage(), on, state)
+		s.t.Fatalf("it is on %q, %v: %s; want on %q, %v", vm.GetPlacement().GetNode(), vm.GetMigration().GetState(), vm.GetMigration().GetMessage(), on, state)
 	}
 	return vm
 }
@@ -235,60 +199,53 @@ const (
 	broken    = logv1.MigrationStep_MIGRATION_STEP_FAILED
 )
 
-// removedFrom acknowledges the removal of the VM's standby placement.
-func (d *driver) removedFrom(vm *logv1.VM) {
-	node, o := d.sideObservation(vm, false)
-	o.Removed = true
-	d.sendReport(node, o)
-}
-
 func TestLiveMigrationSwitchesAfterHandOver(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	held := func(node string) uint64 { return d.NodeByName(node).Host.GetAllocated().GetMemoryMib() }
+	s, vm := migratingScene(t)
+	held := func(node string) uint64 { return s.NodeByName(node).Host.GetAllocated().GetMemoryMib() }
 	if held("n1") != 500 || held("n2") != 500 {
 		t.Fatalf("both hosts hold it while it moves, not %d and %d", held("n1"), held("n2"))
 	}
-	if a := d.webAssignment("n2"); a.Run || a.Remove || a.Migration.GetRole() != logv1.MigrationRole_MIGRATION_ROLE_TARGET || a.Migration.PeerAddress != "a" {
+	if a := s.assigned("n2", "web"); a.Run || a.Remove || a.Migration.GetRole() != logv1.MigrationRole_MIGRATION_ROLE_TARGET || a.Migration.PeerAddress != "a" {
 		t.Fatalf("the target is told %v", a)
 	}
-	if a := d.webAssignment("n1"); !a.Run || a.Migration.GetSend() || a.Migration.GetPeerAddress() != "n2:1" {
+	if a := s.assigned("n1", "web"); !a.Run || a.Migration.GetSend() || a.Migration.GetPeerAddress() != "n2:1" {
 		t.Fatalf("the source is told %v", a)
 	}
-	d.reportStep(vm, false, listening)
-	vm = d.expectMigration(t, "n1", sending)
-	if a := d.webAssignment("n1"); !a.Migration.GetSend() {
+	s.reportStep(vm, false, listening)
+	vm = s.wantMigration("n1", sending)
+	if a := s.assigned("n1", "web"); !a.Migration.GetSend() {
 		t.Fatalf("the source is told %v", a)
 	}
-	d.reportStep(vm, true, handed)
-	vm = d.expectMigration(t, "n1", handedOver)
-	if d.sendSwitch(vm, vm.Migration.Id, d.term); d.VM("web").Placement.Node != "n1" {
+	s.reportStep(vm, true, handed)
+	vm = s.wantMigration("n1", handedOver)
+	if s.sendSwitch(vm, vm.Migration.Id, s.term); s.VM("web").Placement.Node != "n1" {
 		t.Fatal("switched before it was loaded")
 	}
-	d.reportStep(vm, false, loaded)
-	vm = d.expectMigration(t, "n1", handedOver)
-	for _, op := range []struct{ id, term uint64 }{{vm.Migration.Id - 1, d.term}, {vm.Migration.Id, d.term - 1}, {vm.Migration.Id, d.term + 1}} {
-		if d.sendSwitch(vm, op.id, op.term); d.VM("web").Placement.Node != "n1" {
+	s.reportStep(vm, false, loaded)
+	vm = s.wantMigration("n1", handedOver)
+	for _, op := range []struct{ id, term uint64 }{{vm.Migration.Id - 1, s.term}, {vm.Migration.Id, s.term - 1}, {vm.Migration.Id, s.term + 1}} {
+		if s.sendSwitch(vm, op.id, op.term); s.VM("web").Placement.Node != "n1" {
 			t.Fatalf("switched by %v", op)
 		}
 	}
-	if r := d.requestCancel("web", false); r.Error == nil {
+	if r := s.request(&logv1.CancelMigrationOp{Name: "web"}); r.Error == nil {
 		t.Fatal("a move past its hand-over was cancelled")
 	}
-	d.sendSwitch(vm, vm.Migration.Id, d.term)
-	vm = d.expectMigration(t, "n2", switched)
-	if a := d.webAssignment("n2"); !a.Run || a.Migration != nil || a.Incarnation.Index != vm.Migration.Id {
+	s.sendSwitch(vm, vm.Migration.Id, s.term)
+	vm = s.wantMigration("n2", switched)
+	if a := s.assigned("n2", "web"); !a.Run || a.Migration != nil || a.Incarnation.Index != vm.Migration.Id {
 		t.Fatalf("the target is told %v", a)
 	}
-	if a := d.webAssignment("n1"); !a.Remove {
+	if a := s.assigned("n1", "web"); !a.Remove {
 		t.Fatalf("the source is told %v", a)
 	}
-	d.reportRunning("web")
-	vm = d.expectMigration(t, "n2", switched)
+	s.observe("web")
+	vm = s.wantMigration("n2", switched)
 	if vm.Migration.DowntimeMs == 0 || held("n1") != 500 {
 		t.Fatalf("downtime %d ms, n1 holds %d", vm.Migration.DowntimeMs, held("n1"))
 	}
-	d.removedFrom(vm)
-	if vm = d.expectMigration(t, "n2", done); vm.Migration.Other != nil || held("n1") != 0 || held("n2") != 500 {
+	s.observeOther("web", asRemoved)
+	if vm = s.wantMigration("n2", done); vm.Migration.Other != nil || held("n1") != 0 || held("n2") != 500 {
 		t.Fatalf("%v; n1 holds %d, n2 %d", vm.Migration, held("n1"), held("n2"))
 	}
 }
@@ -296,49 +253,45 @@ func TestLiveMigrationSwitchesAfterHandOver(t *testing.T) {
 // A resized VM migrates with the size that it was started with. The target gets the newest spec
 // after the switch. Any other pending change prevents the migration.
 func TestResizedVMMigratesWithRunningSize(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	d.requestCancel("web", false)
-	d.removedFrom(d.VM("web"))
-	d.reportRunning("web")
+	s, vm := migratingScene(t)
+	s.request(&logv1.CancelMigrationOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	s.observe("web")
 	update := func(change func(*logv1.VMSpec)) {
 		t.Helper()
-		spec := vmspec.AsRequest(clone(d.VM("web").Spec))
+		spec := vmspec.AsRequest(clone(s.VM("web").Spec))
 		change(spec)
-		if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Spec: spec}}}); r.Error != nil {
-			t.Fatal(r.Error)
-		}
+		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
 	}
-	update(func(s *logv1.VMSpec) { s.MemoryMib, s.Vcpus = 300, 2 })
-	if r := d.requestMigration("web", "n2"); r.Error != nil {
-		t.Fatal(r.Error)
-	}
-	if a, is := d.webAssignment("n2"), d.webAssignment("n1"); a.Spec.MemoryMib != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMib != 300 || is.SpecGeneration != 2 {
+	update(func(spec *logv1.VMSpec) { spec.MemoryMib, spec.Vcpus = 300, 2 })
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "n2"})
+	if a, is := s.assigned("n2", "web"), s.assigned("n1", "web"); a.Spec.MemoryMib != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMib != 300 || is.SpecGeneration != 2 {
 		t.Fatalf("the target is told %v, the source %v", a, is)
 	}
-	if held := d.NodeByName("n2").Host.GetAllocated(); held.GetMemoryMib() != 500 || held.GetVcpus() != 2 {
+	if held := s.NodeByName("n2").Host.GetAllocated(); held.GetMemoryMib() != 500 || held.GetVcpus() != 2 {
 		t.Errorf("the target holds %v for it", held)
 	}
 	source := func(step logv1.MigrationStep) {
-		vm = d.VM("web")
-		node, o := d.sideObservation(vm, true)
+		vm = s.VM("web")
+		node, o := s.sideObservation(vm, true)
 		o.SpecGeneration, o.Migration = 1, &logv1.MigrationReport{Id: vm.Migration.Id, Step: step}
-		d.sendReport(node, o)
+		s.sendReport(s.nameOf(node), o)
 	}
-	d.reportStep(d.VM("web"), false, listening)
+	s.reportStep(s.VM("web"), false, listening)
 	source(handed)
-	d.reportStep(d.VM("web"), false, loaded)
-	vm = d.expectMigration(t, "n1", handedOver)
-	d.sendSwitch(vm, vm.Migration.Id, d.term)
-	vm = d.expectMigration(t, "n2", switched)
-	if a := d.webAssignment("n2"); a.Spec.MemoryMib != 300 || a.SpecGeneration != 2 {
+	s.reportStep(s.VM("web"), false, loaded)
+	vm = s.wantMigration("n1", handedOver)
+	s.sendSwitch(vm, vm.Migration.Id, s.term)
+	vm = s.wantMigration("n2", switched)
+	if a := s.assigned("n2", "web"); a.Spec.MemoryMib != 300 || a.SpecGeneration != 2 {
 		t.Fatalf("where it runs %v is told", a)
 	}
-	d.removedFrom(vm)
-	o := observationOf(d.VM("web"), logv1.Phase_PHASE_RUNNING)
+	s.observeOther("web", asRemoved)
+	o := observationOf(s.VM("web"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 1
-	d.sendReport(d.VM("web").Placement.NodeId, o)
-	update(func(s *logv1.VMSpec) { s.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER })
-	if r := d.requestMigration("web", "n3"); !strings.Contains(r.GetError().GetMessage(), "the VM runs with an earlier spec") {
+	s.sendReport(s.VM("web").Placement.Node, o)
+	update(func(spec *logv1.VMSpec) { spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER })
+	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: "n3"}); !strings.Contains(r.GetError().GetMessage(), "the VM runs with an earlier spec") {
 		t.Errorf("with another policy: %v", r.GetError())
 	}
 }
@@ -346,78 +299,77 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 // Before the hand-over, most of these events cancel the migration. The target keeps its reservation
 // until it acknowledges the removal or is fenced.
 func TestMigrationIsCancelledBeforeHandOver(t *testing.T) {
-	fence := func(d *driver, node string) {
-		n := d.NodeByName(node)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{NodeId: n.Id, Epoch: n.Host.Epoch, Term: d.term, WaitedNs: 1 << 60}}})
+	fence := func(s *scene, node string) {
+		n := s.NodeByName(node)
+		s.apply(&logv1.FenceOp{NodeId: n.Id, Epoch: n.Host.Epoch, Term: s.term, WaitedNs: 1 << 60})
 	}
-	power := func(run, restart bool) func(*driver, *logv1.VM) {
-		return func(d *driver, vm *logv1.VM) {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web", Run: run, Restart: restart}}})
+	power := func(run, restart bool) func(*scene, *logv1.VM) {
+		return func(s *scene, vm *logv1.VM) {
+			s.request(&logv1.PowerOp{Name: "web", Run: run, Restart: restart})
 		}
 	}
 	for name, c := range map[string]struct {
-		do   func(*driver, *logv1.VM)
+		do   func(*scene, *logv1.VM)
 		on   string
 		then logv1.MigrationState
 	}{
-		"its user":        {func(d *driver, vm *logv1.VM) { d.requestCancel("web", false) }, "n1", cancelling},
-		"its time":        {func(d *driver, vm *logv1.VM) { d.now += 601e9; d.requestCancel("web", true) }, "n1", cancelling},
-		"not its time":    {func(d *driver, vm *logv1.VM) { d.requestCancel("web", true) }, "n1", sending},
-		"its source":      {func(d *driver, vm *logv1.VM) { d.reportStep(vm, true, broken) }, "n1", cancelling},
-		"its target":      {func(d *driver, vm *logv1.VM) { d.reportStep(vm, false, broken) }, "n1", cancelling},
-		"source's fence":  {func(d *driver, vm *logv1.VM) { fence(d, "n1") }, "n3", cancelling},
-		"target's fence":  {func(d *driver, vm *logv1.VM) { fence(d, "n2") }, "n1", failed},
+		"its user": {func(s *scene, vm *logv1.VM) { s.request(&logv1.CancelMigrationOp{Name: "web"}) }, "n1", cancelling},
+		"its time": {func(s *scene, vm *logv1.VM) {
+			s.now += 601e9
+			s.request(&logv1.CancelMigrationOp{Name: "web", Expired: true})
+		}, "n1", cancelling},
+		"not its time":    {func(s *scene, vm *logv1.VM) { s.request(&logv1.CancelMigrationOp{Name: "web", Expired: true}) }, "n1", sending},
+		"its source":      {func(s *scene, vm *logv1.VM) { s.reportStep(vm, true, broken) }, "n1", cancelling},
+		"its target":      {func(s *scene, vm *logv1.VM) { s.reportStep(vm, false, broken) }, "n1", cancelling},
+		"source's fence":  {func(s *scene, vm *logv1.VM) { fence(s, "n1") }, "n3", cancelling},
+		"target's fence":  {func(s *scene, vm *logv1.VM) { fence(s, "n2") }, "n1", failed},
 		"a stop":          {power(false, false), "n1", cancelling},
 		"a restart":       {power(true, true), "n1", cancelling},
 		"a start":         {power(true, false), "n1", sending},
-		"target's drain":  {func(d *driver, vm *logv1.VM) { d.requestDrain("n2") }, "n1", cancelling},
-		"source's drain":  {func(d *driver, vm *logv1.VM) { d.requestDrain("n1") }, "n1", sending},
-		"target's cordon": {func(d *driver, vm *logv1.VM) { d.requestCordon("n2", true) }, "n1", sending},
+		"target's drain":  {func(s *scene, vm *logv1.VM) { s.request(&logv1.DrainOp{Name: "n2"}) }, "n1", cancelling},
+		"source's drain":  {func(s *scene, vm *logv1.VM) { s.request(&logv1.DrainOp{Name: "n1"}) }, "n1", sending},
+		"target's cordon": {func(s *scene, vm *logv1.VM) { s.request(&logv1.CordonOp{Name: "n2", Cordoned: true}) }, "n1", sending},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, vm := newMigratingCluster(t)
-			d.reportStep(vm, false, listening)
-			c.do(d, d.VM("web"))
-			vm = d.expectMigration(t, c.on, c.then)
+			s, vm := migratingScene(t)
+			s.reportStep(vm, false, listening)
+			c.do(s, s.VM("web"))
+			vm = s.wantMigration(c.on, c.then)
 			if c.then != cancelling {
 				return
 			}
-			if a := d.webAssignment("n2"); !a.GetRemove() {
+			if a := s.assigned("n2", "web"); !a.GetRemove() {
 				t.Fatalf("the target is told %v", a)
 			}
-			if a := d.webAssignment(c.on); a.Remove || a.Migration != nil {
+			if a := s.assigned(c.on, "web"); a.Remove || a.Migration != nil {
 				t.Fatalf("where it stays its host is told %v", a)
 			}
-			if held := d.NodeByName("n2").Host.Allocated.MemoryMib; held != 500 {
+			if held := s.NodeByName("n2").Host.Allocated.MemoryMib; held != 500 {
 				t.Fatalf("the target holds %d before it has acknowledged", held)
 			}
-			d.sendSwitch(vm, vm.Migration.Id, d.term)
-			d.expectMigration(t, c.on, cancelling)
-			d.removedFrom(vm)
-			d.expectMigration(t, c.on, failed)
-			if held := d.NodeByName("n2").Host.Allocated.MemoryMib; held != 0 {
+			s.sendSwitch(vm, vm.Migration.Id, s.term)
+			s.wantMigration(c.on, cancelling)
+			s.observeOther("web", asRemoved)
+			s.wantMigration(c.on, failed)
+			if held := s.NodeByName("n2").Host.Allocated.MemoryMib; held != 0 {
 				t.Fatalf("the target holds %d", held)
 			}
 		})
 	}
 }
 
-func (d *driver) requestDrain(name string) {
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: name}}})
-}
-
 // A failure of the target after the hand-over cancels the migration, and a later switch is ignored.
 func TestTargetFailureCancelsHandOver(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	d.reportStep(vm, false, listening)
-	d.reportStep(d.VM("web"), true, handed)
-	d.reportStep(d.VM("web"), true, broken) // ignored, because the source has handed over
-	d.expectMigration(t, "n1", handedOver)
-	d.reportStep(d.VM("web"), false, loaded)
-	d.reportStep(d.VM("web"), false, broken)
-	vm = d.expectMigration(t, "n1", cancelling)
-	d.sendSwitch(vm, vm.Migration.Id, d.term)
-	d.expectMigration(t, "n1", cancelling)
+	s, vm := migratingScene(t)
+	s.reportStep(vm, false, listening)
+	s.reportStep(s.VM("web"), true, handed)
+	s.reportStep(s.VM("web"), true, broken) // ignored, because the source has handed over
+	s.wantMigration("n1", handedOver)
+	s.reportStep(s.VM("web"), false, loaded)
+	s.reportStep(s.VM("web"), false, broken)
+	vm = s.wantMigration("n1", cancelling)
+	s.sendSwitch(vm, vm.Migration.Id, s.term)
+	s.wantMigration("n1", cancelling)
 }
 
 // A VM that is deleted during a migration disappears when both hosts have removed it, in either
@@ -425,26 +377,26 @@ func TestTargetFailureCancelsHandOver(t *testing.T) {
 func TestDeleteDuringMigrationWaitsForBothHosts(t *testing.T) {
 	for _, first := range []string{"target", "source"} {
 		t.Run(first, func(t *testing.T) {
-			d, _ := newMigratingCluster(t)
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-			vm := d.expectMigration(t, "n1", cancelling)
+			s, _ := migratingScene(t)
+			s.request(&logv1.DeleteVMOp{Name: "web"})
+			vm := s.wantMigration("n1", cancelling)
 			source := observationOf(vm, logv1.Phase_PHASE_DELETING)
 			source.Removed = true
 			at := vm.Placement.NodeId
 			if first == "target" {
-				d.removedFrom(vm)
+				s.observeOther("web", asRemoved)
 			} else {
-				d.sendReport(at, source)
+				s.sendReport(s.nameOf(at), source)
 			}
-			if d.VM("web") == nil {
+			if s.VM("web") == nil {
 				t.Fatal("gone while something of it is left")
 			}
 			if first == "target" {
-				d.sendReport(at, source)
+				s.sendReport(s.nameOf(at), source)
 			} else {
-				d.removedFrom(vm)
+				s.observeOther("web", asRemoved)
 			}
-			if d.VM("web") != nil {
+			if s.VM("web") != nil {
 				t.Fatal("nothing of it is left, and it is there")
 			}
 		})
@@ -452,70 +404,70 @@ func TestDeleteDuringMigrationWaitsForBothHosts(t *testing.T) {
 }
 
 func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
-	for want, change := range map[string]func(*driver){
-		"the VM is paused": func(d *driver) {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: "web", Paused: true}}})
+	for want, change := range map[string]func(*scene){
+		"the VM is paused": func(s *scene) {
+			s.request(&logv1.PauseOp{Name: "web", Paused: true})
 		},
-		"the VM is stopped": func(d *driver) {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
+		"the VM is stopped": func(s *scene) {
+			s.request(&logv1.PowerOp{Name: "web"})
 		},
-		"the VM is not running, but failed": func(d *driver) {
-			vm := d.VM("web")
-			d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_FAILED))
+		"the VM is not running, but failed": func(s *scene) {
+			vm := s.VM("web")
+			s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_FAILED))
 		},
-		"n2 can't run the VM web: it is cordoned": func(d *driver) { d.requestCordon("n2", true) },
-		"has QEMU 8, and n1 has ": func(d *driver) {
-			n, f := d.NodeByName("n2"), d.hostFacts()
+		"n2 can't run the VM web: it is cordoned": func(s *scene) { s.request(&logv1.CordonOp{Name: "n2", Cordoned: true}) },
+		"has QEMU 8, and n1 has ": func(s *scene) {
+			n, f := s.NodeByName("n2"), defaultFacts()
 			f.Hypervisors[1].Version = "8"
-			d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 		},
-		"has QEMU, but without support for migrate": func(d *driver) {
-			n, f := d.NodeByName("n2"), d.hostFacts()
+		"has QEMU, but without support for migrate": func(s *scene) {
+			n, f := s.NodeByName("n2"), defaultFacts()
 			f.Hypervisors[1].Capabilities = []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE}
-			d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 		},
-		"is already leaving": func(d *driver) {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
-			if r := d.requestCancel("web", false); !strings.Contains(r.GetError().GetMessage(), "is already leaving") {
+		"is already leaving": func(s *scene) {
+			s.request(&logv1.MigrateVMOp{Name: "web", Offline: true})
+			if r := s.request(&logv1.CancelMigrationOp{Name: "web"}); !strings.Contains(r.GetError().GetMessage(), "is already leaving") {
 				t.Errorf("a cancel says %v", r.Error)
 			}
 		},
 	} {
-		d, vm := newMigratingCluster(t)
-		d.requestCancel("web", false)
-		d.removedFrom(d.VM("web"))
-		d.reportRunning("web")
-		change(d)
+		s, vm := migratingScene(t)
+		s.request(&logv1.CancelMigrationOp{Name: "web"})
+		s.observeOther("web", asRemoved)
+		s.observe("web")
+		change(s)
 		if want == "is already leaving" {
 			continue
 		}
-		r := d.requestMigration(vm.Name, "n2")
+		r := s.request(&logv1.MigrateVMOp{Name: vm.Name, To: "n2"})
 		if !strings.Contains(r.GetError().GetMessage(), want) || r.Error.Advice == "" {
 			t.Errorf("want %q, got %v", want, r.Error)
 		}
 	}
 	// A process VM can't migrate. A writable disk can, and its space is reserved on the target first.
-	d, _ := newMigratingCluster(t)
-	d.sendRequest(createOp("prog", 64, 1))
-	o := observationOf(d.VM("prog"), logv1.Phase_PHASE_RUNNING)
+	s, _ := migratingScene(t)
+	s.request(createOp("prog", 64, 1))
+	o := observationOf(s.VM("prog"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 1
-	d.sendReport(d.VM("prog").Placement.NodeId, o)
-	if r := d.requestMigration("prog", ""); !strings.Contains(r.GetError().GetMessage(), "process does not support migrate") {
+	s.sendReport(s.VM("prog").Placement.Node, o)
+	if r := s.request(&logv1.MigrateVMOp{Name: "prog"}); !strings.Contains(r.GetError().GetMessage(), "process does not support migrate") {
 		t.Errorf("a program: %v", r.Error)
 	}
 	spec := imageSpec()
 	spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "db", Spec: spec}}})
-	d.reportRunning("db")
-	r := d.requestMigration("db", "")
-	if to := d.NodeByName(d.VM("db").GetMigration().GetTo()); r.Error != nil || to.Host.Allocated.DiskMib != 1 {
+	s.request(&logv1.CreateVMOp{Name: "db", Spec: spec})
+	s.observe("db")
+	r := s.request(&logv1.MigrateVMOp{Name: "db"})
+	if to := s.NodeByName(s.VM("db").GetMigration().GetTo()); r.Error != nil || to.Host.Allocated.DiskMib != 1 {
 		t.Fatalf("a disk: %v; %v is held", r.Error, to.GetHost().GetAllocated())
 	}
-	d.requestCancel("db", false)
-	node, gone := d.sideObservation(d.VM("db"), false)
+	s.request(&logv1.CancelMigrationOp{Name: "db"})
+	node, gone := s.sideObservation(s.VM("db"), false)
 	gone.Removed = true
-	d.sendReport(node, gone)
-	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "db", Offline: true}}}); !strings.Contains(r.GetError().GetMessage(), "the VM stays with them") {
+	s.sendReport(s.nameOf(node), gone)
+	if r := s.request(&logv1.MigrateVMOp{Name: "db", Offline: true}); !strings.Contains(r.GetError().GetMessage(), "the VM stays with them") {
 		t.Errorf("a disk, offline: %v", r.Error)
 	}
 }
@@ -524,24 +476,24 @@ func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 func TestOfflineMovePrefersRequestedHost(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		t.Run(fmt.Sprint(full), func(t *testing.T) {
-			d, _ := newMigratingCluster(t)
-			d.requestCancel("web", false)
-			d.removedFrom(d.VM("web"))
-			r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: "n3", Offline: true}}})
+			s, _ := migratingScene(t)
+			s.request(&logv1.CancelMigrationOp{Name: "web"})
+			s.observeOther("web", asRemoved)
+			r := s.request(&logv1.MigrateVMOp{Name: "web", To: "n3", Offline: true})
 			if r.Error != nil {
 				t.Fatal(r.Error)
 			}
-			d.expectMigration(t, "n1", logv1.MigrationState_MIGRATION_STATE_LEAVING)
+			s.wantMigration("n1", logv1.MigrationState_MIGRATION_STATE_LEAVING)
 			want := "n3"
 			if full {
-				d.requestCordon("n3", true)
+				s.request(&logv1.CordonOp{Name: "n3", Cordoned: true})
 				want = "n2"
 			}
-			vm := d.VM("web")
+			vm := s.VM("web")
 			o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 			o.Removed = true
-			d.sendReport(vm.Placement.NodeId, o)
-			if vm = d.expectMigration(t, want, done); vm.Migration.To != want {
+			s.sendReport(vm.Placement.Node, o)
+			if vm = s.wantMigration(want, done); vm.Migration.To != want {
 				t.Fatalf("it says that it went to %s", vm.Migration.To)
 			}
 		})
@@ -550,21 +502,21 @@ func TestOfflineMovePrefersRequestedHost(t *testing.T) {
 
 // A drain stops a VM only after its live migration has failed.
 func TestDrainPrefersLiveMigration(t *testing.T) {
-	d, _ := newMigratingCluster(t)
-	d.requestCancel("web", false)
-	d.removedFrom(d.VM("web"))
-	d.reportRunning("web")
-	d.requestDrain("n1")
-	vm := d.expectMigration(t, d.VM("web").Placement.Node, preparing)
+	s, _ := migratingScene(t)
+	s.request(&logv1.CancelMigrationOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	s.observe("web")
+	s.request(&logv1.DrainOp{Name: "n1"})
+	vm := s.wantMigration(s.VM("web").Placement.Node, preparing)
 	if vm.Placement.Leaving {
 		t.Fatal("the VM is stopped")
 	}
-	if m := d.DrainMoves(false, d.NodeByName("n1")); len(m) != 1 || m[0].Step != logv1.DrainStep_DRAIN_STEP_MOVING || m[0].Node != vm.Migration.To {
+	if m := s.DrainMoves(false, s.NodeByName("n1")); len(m) != 1 || m[0].Step != logv1.DrainStep_DRAIN_STEP_MOVING || m[0].Node != vm.Migration.To {
 		t.Fatalf("it shows %v", m)
 	}
-	d.reportStep(vm, false, broken)
-	d.removedFrom(d.VM("web"))
-	if vm = d.expectMigration(t, "n1", failed); !vm.Placement.Leaving {
+	s.reportStep(vm, false, broken)
+	s.observeOther("web", asRemoved)
+	if vm = s.wantMigration("n1", failed); !vm.Placement.Leaving {
 		t.Fatal("it does not leave after its live move has failed")
 	}
 }
@@ -572,67 +524,63 @@ func TestDrainPrefersLiveMigration(t *testing.T) {
 // Draining the target does not discard a guest that was handed over. The migration completes, and
 // the drain then includes the VM.
 func TestDrainOfTargetKeepsHandedOverGuest(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	d.reportStep(vm, false, listening)
-	d.reportStep(d.VM("web"), true, handed)
-	d.requestDrain("n2")
-	vm = d.expectMigration(t, "n1", handedOver)
-	if d.NodeByName("n2").Drain.Done {
+	s, vm := migratingScene(t)
+	s.reportStep(vm, false, listening)
+	s.reportStep(s.VM("web"), true, handed)
+	s.request(&logv1.DrainOp{Name: "n2"})
+	vm = s.wantMigration("n1", handedOver)
+	if s.NodeByName("n2").Drain.Done {
 		t.Error("the drain is done, and a guest is on its way there")
 	}
-	d.reportStep(vm, false, loaded)
-	vm = d.VM("web")
-	d.sendSwitch(vm, vm.Migration.Id, d.term)
-	d.expectMigration(t, "n2", switched)
-	if d.NodeByName("n2").Drain.Done {
+	s.reportStep(vm, false, loaded)
+	vm = s.VM("web")
+	s.sendSwitch(vm, vm.Migration.Id, s.term)
+	s.wantMigration("n2", switched)
+	if s.NodeByName("n2").Drain.Done {
 		t.Error("the drain is done, and the guest is there")
 	}
 }
 
 // A target that listens again after loading has lost the guest.
 func TestTargetLosingGuestCancelsMigration(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	d.reportStep(vm, false, listening)
-	d.reportStep(d.VM("web"), false, loaded)
-	d.reportStep(d.VM("web"), false, listening)
-	d.expectMigration(t, "n1", cancelling)
+	s, vm := migratingScene(t)
+	s.reportStep(vm, false, listening)
+	s.reportStep(s.VM("web"), false, loaded)
+	s.reportStep(s.VM("web"), false, listening)
+	s.wantMigration("n1", cancelling)
 }
 
 func TestStopEndsOfflineMove(t *testing.T) {
-	d, _ := newMigratingCluster(t)
-	d.requestCancel("web", false)
-	d.removedFrom(d.VM("web"))
-	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}}); r.Error != nil {
-		t.Fatal(r.Error)
-	}
+	s, _ := migratingScene(t)
+	s.request(&logv1.CancelMigrationOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
 	for _, n := range []string{"n1", "n2", "n3"} {
-		d.requestCordon(n, true)
+		s.request(&logv1.CordonOp{Name: n, Cordoned: true})
 	}
-	vm := d.VM("web")
+	vm := s.VM("web")
 	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 	o.Removed = true
-	d.sendReport(vm.Placement.NodeId, o)
-	d.expectMigration(t, "", logv1.MigrationState_MIGRATION_STATE_LEAVING)
-	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}); r.Error != nil {
-		t.Fatal(r.Error)
-	}
-	if record.IsMigratingOffline(d.VM("web")) {
+	s.sendReport(vm.Placement.Node, o)
+	s.wantMigration("", logv1.MigrationState_MIGRATION_STATE_LEAVING)
+	s.accept(&logv1.PowerOp{Name: "web"})
+	if record.IsMigratingOffline(s.VM("web")) {
 		t.Error("the VM is stopped, and still on its way")
 	}
 }
 
 // atStep is the change of an observation that reports a step of the migration of web.
-func (s scene) atStep(step logv1.MigrationStep) fields {
+func (s *scene) atStep(step logv1.MigrationStep) fields {
 	return fields{"Migration": &logv1.MigrationReport{Id: s.VM("web").Migration.Id, Step: step, Message: "broken pipe"}}
 }
 
-func (s scene) switchOp() *logv1.SwitchOp {
+func (s *scene) switchOp() *logv1.SwitchOp {
 	vm := s.VM("web")
 	return &logv1.SwitchOp{Name: "web", Id: vm.Migration.Id, Term: s.term, SourceEpoch: vm.Placement.Epoch, TargetEpoch: vm.Migration.Other.Epoch}
 }
 
 // advanceTo continues the migration of web up to a state.
-func (s scene) advanceTo(state logv1.MigrationState) {
+func (s *scene) advanceTo(state logv1.MigrationState) {
 	s.t.Helper()
 	for next := s.VM("web").Migration.State + 1; next <= state; next++ {
 		switch next {
@@ -740,21 +688,21 @@ func TestAbortedMigrationNamesItsCause(t *testing.T) {
 	base.ignore(&logv1.CancelMigrationOp{Name: "web", Expired: true}) // a second before the deadline
 	for _, c := range []struct {
 		why   string
-		cause func(scene)
+		cause func(*scene)
 	}{
-		{text.MoveTimedOut.With(), func(s scene) { s.requestCancel("web", true) }},
-		{text.CancelledByUser.With(), func(s scene) {
+		{text.MoveTimedOut.With(), func(s *scene) { s.request(&logv1.CancelMigrationOp{Name: "web", Expired: true}) }},
+		{text.CancelledByUser.With(), func(s *scene) {
 			wantProto(t, s.accept(&logv1.CancelMigrationOp{Name: "web", Id: id}).GetVm(), s.VM("web"))
 		}},
-		{text.WasStopped.With(), func(s scene) { s.accept(&logv1.PowerOp{Name: "web"}) }},
-		{text.WasRestarted.With(), func(s scene) { s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true}) }},
-		{text.WasDeleted.With(), func(s scene) { s.accept(&logv1.DeleteVMOp{Name: "web"}) }},
-		{text.IsDrained.With("bee"), func(s scene) { s.accept(&logv1.DrainOp{Name: "bee"}) }},
-		{text.WasLost.With("bee"), func(s scene) { s.fence("bee", epochFenced) }},
-		{text.RemovedAsLost.With("bee-lost"), func(s scene) { s.loseHost("bee") }},
-		{"broken pipe", func(s scene) { s.observe("web", s.atStep(broken)) }},
-		{"broken pipe", func(s scene) { s.observeOther("web", s.atStep(broken)) }},
-		{text.GuestGoneFromTarget.With("bee"), func(s scene) {
+		{text.WasStopped.With(), func(s *scene) { s.accept(&logv1.PowerOp{Name: "web"}) }},
+		{text.WasRestarted.With(), func(s *scene) { s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true}) }},
+		{text.WasDeleted.With(), func(s *scene) { s.accept(&logv1.DeleteVMOp{Name: "web"}) }},
+		{text.IsDrained.With("bee"), func(s *scene) { s.accept(&logv1.DrainOp{Name: "bee"}) }},
+		{text.WasLost.With("bee"), func(s *scene) { s.fence("bee", epochFenced) }},
+		{text.RemovedAsLost.With("bee-lost"), func(s *scene) { s.loseHost("bee") }},
+		{"broken pipe", func(s *scene) { s.observe("web", s.atStep(broken)) }},
+		{"broken pipe", func(s *scene) { s.observeOther("web", s.atStep(broken)) }},
+		{text.GuestGoneFromTarget.With("bee"), func(s *scene) {
 			s.observeOther("web", s.atStep(loaded))
 			s.observeOther("web", s.atStep(listening))
 		}},
@@ -820,7 +768,7 @@ type immobile struct {
 	why, advice string
 }
 
-func (s scene) refuseMoves(offline bool, list ...immobile) {
+func (s *scene) refuseMoves(offline bool, list ...immobile) {
 	s.t.Helper()
 	for _, c := range list {
 		s := s.fork()
@@ -881,7 +829,7 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 	kvm, space := func(usable bool) fields { return fields{"Kvm.Usable": usable} }, fields{"PortSpace": "one"}
 	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))
 	for _, c := range []struct {
-		base     scene
+		base     *scene
 		ant, bee fields
 		why      string
 	}{
@@ -952,7 +900,7 @@ func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
 	s := newScene(t, "ant")
 	s.runVM("web", statelessSpec())
 	s.runVM("db", statelessSpec())
-	s.addHost("bee", func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 500 })
+	s.addHost("bee", fields{"Capacity.MemoryMib": 500})
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
 	s.observe("web", fields{"Phase": vmDeleting})
 	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
@@ -965,7 +913,7 @@ func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
 	s.observe("web", asRemoved)
 	ended := fields{"Migration.State": failed, "Migration.Message": text.StoppedMeanwhile.With()}
 	s.wantVM("web", ended)
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.fence("ant", epochOff)
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.wantVM("db", ended)

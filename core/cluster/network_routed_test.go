@@ -23,10 +23,10 @@ func tcpPort(port uint32) *logv1.PortForward {
 }
 
 // changeNetwork reports a host's networking with a change.
-func (f fixture) changeNetwork(host uint64, change func(*logv1.HostNetwork)) {
-	report := clone(f.Node(host).Host.Network)
+func (s *scene) changeNetwork(host string, change func(*logv1.HostNetwork)) {
+	report := clone(s.node(host).Host.Network)
 	change(report)
-	f.reportNetwork(host, report)
+	s.reportNetwork(host, report)
 }
 
 // tableSince returns the change of the network table after a revision, or nil.
@@ -35,14 +35,14 @@ func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
 }
 
 func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
-	d := &driver{State: New()}
+	founded := emptyScene(t)
 	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, Level: Level, Routes: []string{"10.210.3.0/24"}}
-	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: founder}))
-	wantEqual(t, d.Network("default").Spec.Cidr, "10.211.0.0/16")
+	founded.apply(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: founder})
+	wantEqual(t, founded.Network("default").Spec.Cidr, "10.211.0.0/16")
 
-	s := newSite(t)
+	s := equippedScene(t)
 	s.refuse(&logv1.DeleteNetworkOp{Name: "default"}, codePrecondition, text.DefaultNetworkKept)
-	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "192.168.1.0/24", Bridge: "br0"})
+	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.168.1.0/24", Bridge: "br0"}})
 	join := &logv1.AddNodeOp{Name: "cat", Address: "cat:1", Host: true, Level: Level, Routes: []string{"192.168.1.0/24", "10.210.3.0/24"}}
 	s.refuse(join, codePrecondition, text.RouteOverlaps, "cat", "10.210.3.0/24", "default", "10.210.0.0/16")
 	join.Routes = join.Routes[:1]
@@ -50,7 +50,7 @@ func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 }
 
 func TestNoRangeCoversTheAddressOfANode(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	join := &logv1.AddNodeOp{Name: "witness", Address: "10.210.0.9:7946", Server: true, Level: Level}
 	s.refuse(join, codePrecondition, text.RouteOverlaps, "witness", "10.210.0.9/32", "default", "10.210.0.0/16")
 	join.Address = "10.20.0.5:7946"
@@ -63,7 +63,7 @@ func TestNoRangeCoversTheAddressOfANode(t *testing.T) {
 }
 
 func TestTableHasOnlyChangedRows(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("db", publishedSpec())
 	wantUnchanged := func(change func()) {
 		t.Helper()
@@ -72,12 +72,12 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 		wantProto(t, s.tableSince(before), (*logv1.NetworkTable)(nil))
 	}
 	wantUnchanged(func() { s.runVM("offline", imageSpec(networkInterface("none"))) })
-	wantUnchanged(func() { s.reportRunning("db") })
+	wantUnchanged(func() { s.observe("db") })
 	wantUnchanged(func() { s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true}) })
-	wantUnchanged(func() { s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.Routes = []string{"10.3.0.0/16"} }) })
+	wantUnchanged(func() { s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.Routes = []string{"10.3.0.0/16"} }) })
 
 	web := s.accept(createCmd("web", publishedSpec(tcpPort(8080)))).GetVm()
-	row := &logv1.Endpoint{Uid: web.Uid, Name: "web", NodeId: s.ant, Interfaces: []*logv1.EndpointInterface{{
+	row := &logv1.Endpoint{Uid: web.Uid, Name: "web", NodeId: s.id("ant"), Interfaces: []*logv1.EndpointInterface{{
 		Network: "default", Mac: web.Attachments[0].Mac, Address: "10.210.0.3", Address6: web.Attachments[0].Address6,
 		Ports: []*logv1.PortForward{tcpPort(8080)},
 	}}}
@@ -85,7 +85,7 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 	s.accept(updateCmd("web", imageSpec(networkInterface("none"))))
 	row.Interfaces[0].Ports, row.Interfaces[0].Detached = nil, true
 	wantList(t, s.tableSince(s.index-1).Endpoints, row)
-	s.fenceHost(s.ant, false)
+	s.fence("ant", epochFenced)
 	row.NodeId = 0
 	wantProto(t, s.tableSince(s.index - 1).Endpoints[1], row)
 	s.deleteAndAck("web")
@@ -95,10 +95,10 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 }
 
 func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
-	s := newSite(t)
-	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.Port, r.Addresses = 7000, []string{"192.168.1.70/24"} })
-	s.requestNetwork("inner", &logv1.NetworkSpec{Internal: true})
-	s.requestNetwork("lan", &logv1.NetworkSpec{Bridge: "br0"})
+	s := equippedScene(t)
+	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.Port, r.Addresses = 7000, []string{"192.168.1.70/24"} })
+	s.request(&logv1.CreateNetworkOp{Name: "inner", Spec: &logv1.NetworkSpec{Internal: true}})
+	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
 	s.accept(createCmd("db", publishedSpec(&logv1.PortForward{HostPort: 5000, GuestPort: 5000, Count: 10, Address: "192.168.1.70"})))
 	const field = "spec.networks[0].ports[0]"
 	s.refuseField(createCmd("web", publishedSpec(tcpPort(5009))), codePrecondition, field, text.PortIsPublished, "5009/tcp", "db")
@@ -116,7 +116,7 @@ func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
 }
 
 func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.lastTx().putRecord(userPrefix+"eve", &logv1.User{Name: "eve", Key: "eve", Role: logv1.Role_ROLE_EDITOR})
 	asEditor := func(cmd *logv1.Command) *logv1.Command {
 		cmd.Credential = &logv1.Credential{Key: "eve"}
@@ -139,9 +139,9 @@ func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
 }
 
 func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	web := s.runVM("web", publishedSpec(tcpPort(80)))
-	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) {
+	s.changeNetwork("bee", func(r *logv1.HostNetwork) {
 		r.PortConflicts = []*logv1.PortConflict{{VmUid: web.Uid, Port: 80, Program: "nginx (pid 7)"}, {VmUid: web.Uid, Port: 81}}
 	})
 	news, _ := s.Since(s.index-1, false)
@@ -150,12 +150,12 @@ func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
 	if x, _ := s.Explain("web", 0); !strings.HasSuffix(x.Summary, "; the host bee does not offer port 80/tcp, because nginx (pid 7) uses it there") {
 		t.Error(x.Summary)
 	}
-	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.PortConflicts = nil })
+	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.PortConflicts = nil })
 	wantList(t, s.Shown(s.VM("web")).PortConflicts)
 }
 
 func TestHostPortsAreAllowedAndClosed(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	op := &logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 5432}, {Port: 5432, Count: 1}}}
 	s.accept(op)
 	wantList(t, s.tableSince(s.index - 1).Networks[0].Spec.HostPorts, &logv1.PortRange{Port: 5432, Count: 1, Protocol: logv1.Protocol_PROTOCOL_TCP})
@@ -167,24 +167,24 @@ func TestHostPortsAreAllowedAndClosed(t *testing.T) {
 	s.refuse(op, codePrecondition, text.HostPortNotAllowed, "default", "5432/tcp")
 	op.Ports = op.Ports[:1]
 	wantList(t, s.accept(op).GetNetwork().Spec.HostPorts)
-	s.requestNetwork("inner", &logv1.NetworkSpec{Internal: true})
+	s.request(&logv1.CreateNetworkOp{Name: "inner", Spec: &logv1.NetworkSpec{Internal: true}})
 	s.refuse(&logv1.AllowHostPortsOp{Name: "inner", Ports: op.Ports}, codePrecondition, text.HostPortsUnfiltered, "inner")
 }
 
 func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("db", publishedSpec())
 	s.runVM("far", publishedSpec())
 	wantEqual(t, s.VM("far").Placement.GetNode(), "bee")
 	cat := s.addHost("cat")
-	s.changeNetwork(cat, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.bee} })
+	s.changeNetwork(s.nameOf(cat), func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.id("bee")} })
 	s.runVM("near", publishedSpec()) // cat is empty, and reaches half of the network
 	wantEqual(t, s.VM("near").Placement.Node, "ant")
 	s.deleteAndAck("near")
 	s.accept(&logv1.CordonOp{Name: "cat", Cordoned: true})
 
-	s.changeNetwork(s.ant, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.bee} })
-	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.ant} })
+	s.changeNetwork("ant", func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.id("bee")} })
+	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.id("ant")} })
 	s.runVM("either", onHost("bee", publishedSpec())) // the network is separated already
 	wantEqual(t, s.VM("either").Placement.GetNode(), "bee")
 	s.deleteAndAck("far")
@@ -195,13 +195,13 @@ func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
 	s.accept(createCmd("waits", onHost("bee", publishedSpec())))
 	x, _ := s.Explain("waits", 0)
 	wantValues(t, x.Verdicts[1].Reasons, text.Sentence(text.HostIsCutOff.With("default")))
-	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	s.suspect("ant", true)
 	wantEqual(t, s.VM("waits").Placement.GetNode(), "bee")
 }
 
 func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
-	s := newSite(t)
-	s.changeNetwork(s.ant, func(r *logv1.HostNetwork) { r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS })
+	s := equippedScene(t)
+	s.changeNetwork("ant", func(r *logv1.HostNetwork) { r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS })
 	limited, nixos := publishedSpec(), publishedSpec()
 	limited.Networks[0].Send = &logv1.Bandwidth{BytesPerSecond: 1 << 20}
 	nixos.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
@@ -217,32 +217,32 @@ func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
 		x, _ := s.Explain(name, 0)
 		wantValues(t, x.Verdicts[0].Reasons, c.why...)
 	}
-	s.reportRunning("plain")
-	if r := s.requestMigration("plain", ""); !strings.Contains(r.GetError().GetMessage(), "only one of them has root") {
+	s.observe("plain")
+	if r := s.request(&logv1.MigrateVMOp{Name: "plain"}); !strings.Contains(r.GetError().GetMessage(), "only one of them has root") {
 		t.Errorf("a live move between taps and sockets: %v", r)
 	}
 }
 
 // BenchmarkNetworkTable measures the leader's work for one host, in a cluster of 1,000 hosts with 20,000 VMs.
 func BenchmarkNetworkTable(b *testing.B) {
-	d := newNetworkCluster("10.1.0.0/24")
-	d.known.tampered = true
+	s := networkScene(b, "10.1.0.0/24")
+	s.known.tampered = true
 	for i := range 1000 {
 		name := fmt.Sprint("host-", i)
-		id := d.applyNext(commandOf(&logv1.AddNodeOp{Name: name, Address: name + ":7946", Host: true, Level: Level})).GetNode().Id
-		d.applyNext(commandOf(&logv1.HostBootOp{NodeId: id, BootId: "b", Facts: d.Node(1).Host.Facts}))
-		d.applyNext(commandOf(&logv1.HostReportOp{NodeId: id, BootId: "b", Epoch: 1, Network: rootNetwork(name)}))
+		id := s.apply(&logv1.AddNodeOp{Name: name, Address: name + ":7946", Host: true, Level: Level}).GetNode().Id
+		s.apply(&logv1.HostBootOp{NodeId: id, BootId: "b", Facts: s.Node(1).Host.Facts})
+		s.apply(&logv1.HostReportOp{NodeId: id, BootId: "b", Epoch: 1, Network: rootNetwork(name)})
 	}
 	for i := range 20_000 {
-		d.applyNext(createCmd(fmt.Sprint("vm-", i), publishedSpec()))
+		s.apply(createCmd(fmt.Sprint("vm-", i), publishedSpec()))
 	}
-	for name, has := range map[string]uint64{"nothing": d.index, "one VM": d.index - 1, "everything": 0} {
+	for name, has := range map[string]uint64{"nothing": s.index, "one VM": s.index - 1, "everything": 0} {
 		b.Run(name, func(b *testing.B) {
 			size := 0
 			for b.Loop() {
 				size = 0
 				cursor := &logv1.NetworkCursor{Rows: has, Removals: has}
-				for page := d.State.NetworkTable().Page(cursor, network.PageRows); page != nil; page = d.State.NetworkTable().Page(page.To, network.PageRows) {
+				for page := s.NetworkTable().Page(cursor, network.PageRows); page != nil; page = s.NetworkTable().Page(page.To, network.PageRows) {
 					size += len(logv1.Encode(page))
 				}
 			}

@@ -17,21 +17,16 @@ import (
 
 var aKernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
 
-// newNetworkCluster returns a cluster with one large host, a kernel, and the network lan.
-func newNetworkCluster(cidr string) *driver {
-	d := newDriver()
+// networkScene returns a cluster with one large host, a kernel, and the network lan.
+func networkScene(t testingT, cidr string) *scene {
+	s := singleNodeScene(t)
 	f := defaultFacts()
 	f.Capacity, f.Bridges, f.Nix, f.HoldsForks = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1 << 20}, true, true, true
-	f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f}}})
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
-	d.applyNext(commandOf(&logv1.HostReportOp{NodeId: 1, BootId: "b", Epoch: d.Node(1).Host.Epoch, Network: rootNetwork("n1")}))
-	d.requestNetwork("lan", &logv1.NetworkSpec{Cidr: cidr})
-	return d
-}
-
-func (d *driver) requestNetwork(name string, spec *logv1.NetworkSpec) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: name, Spec: spec}}})
+	s.apply(&logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f})
+	s.request(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
+	s.reportFrom("n1", &logv1.HostReportOp{Network: rootNetwork("n1")})
+	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: cidr}})
+	return s
 }
 
 // imageSpec returns a spec with exactly these interfaces.
@@ -58,21 +53,17 @@ func defaultInterface(ports ...uint32) *logv1.Interface {
 	return i
 }
 
-func (d *driver) createWithInterfaces(name string, list ...*logv1.Interface) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: imageSpec(list...)}}})
-}
-
-func (d *driver) deleteAndAck(name string) {
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
-	if vm := d.VM(name); vm != nil {
+func (s *scene) deleteAndAck(name string) {
+	s.request(&logv1.DeleteVMOp{Name: name})
+	if vm := s.VM(name); vm != nil {
 		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 		o.Removed = true
-		d.sendReport(vm.Placement.NodeId, o)
+		s.sendReport(vm.Placement.Node, o)
 	}
 }
 
-func (d *driver) addressOf(vm string, i int) string {
-	list := d.VM(vm).GetAttachments()
+func (s *scene) addressOf(vm string, i int) string {
+	list := s.VM(vm).GetAttachments()
 	if i >= len(list) {
 		return ""
 	}
@@ -82,8 +73,8 @@ func (d *driver) addressOf(vm string, i int) string {
 // Address allocation matches a simple model, and a reloaded state has the same index.
 func TestAddressesAreGivenOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := newNetworkCluster("10.0.0.0/28") // 13 addresses for VMs
-		empty := d.addresses.String()
+		s := networkScene(t, "10.0.0.0/28") // 13 addresses for VMs
+		empty := s.addresses.String()
 		model := map[string][]string{}
 		name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e", "f", "g", "h"})
 		steps := rapid.IntRange(1, 40).Draw(t, "steps")
@@ -112,7 +103,7 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 				if rapid.Bool().Draw(t, "second") {
 					list, want = append(list, networkInterface("lan")), append(want, lowest())
 				}
-				err := d.createWithInterfaces(vm, list...).GetError()
+				err := s.request(createCmd(vm, imageSpec(list...))).GetError()
 				ok := model[vm] == nil && want[len(want)-1] != ""
 				if (err == nil) != ok {
 					t.Fatalf("%s: %v, want %v", vm, err, want)
@@ -123,7 +114,7 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 			case "fixed":
 				w := networkInterface("lan")
 				w.Address = fixed
-				err := d.createWithInterfaces(vm, w).GetError()
+				err := s.request(createCmd(vm, imageSpec(w))).GetError()
 				ok := model[vm] == nil && !taken[fixed]
 				if (err == nil) != ok {
 					t.Fatalf("%s: %v, taken %v", fixed, err, taken)
@@ -132,15 +123,15 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 					model[vm] = []string{fixed}
 				}
 			case "asked": // a deletion that the host has not acknowledged
-				if d.VM(vm) != nil {
-					d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: vm}}})
+				if s.VM(vm) != nil {
+					s.request(&logv1.DeleteVMOp{Name: vm})
 				}
 			case "delete":
-				d.deleteAndAck(vm)
+				s.deleteAndAck(vm)
 				delete(model, vm)
 			}
 			held := map[string][]string{}
-			for a, owner := range d.addresses.Owners(d.Network("lan").Spec) {
+			for a, owner := range s.addresses.Owners(s.Network("lan").Spec) {
 				held[owner.VM] = append(held[owner.VM], a)
 			}
 			for vm, list := range model {
@@ -152,14 +143,14 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 				t.Fatalf("held %v, want %v", held, model)
 			}
 		}
-		loaded := reloadState(t, d.State)
-		if a, b := d.addresses.String(), loaded.addresses.String(); a != b {
+		loaded := reloadState(t, s.State)
+		if a, b := s.addresses.String(), loaded.addresses.String(); a != b {
 			t.Fatalf("free %v, loaded %v", a, b)
 		}
 		for vm := range maps.Clone(model) {
-			d.deleteAndAck(vm)
+			s.deleteAndAck(vm)
 		}
-		if got := d.addresses.String(); got != empty {
+		if got := s.addresses.String(); got != empty {
 			t.Fatalf("leaked: %v", got)
 		}
 	})
@@ -183,78 +174,78 @@ func reloadState(t *rapid.T, s *State) *State {
 
 // A gateway in the middle of the range is skipped too.
 func TestGatewayIsNeverAllocated(t *testing.T) {
-	d := newNetworkCluster("10.9.0.0/24")
-	d.requestNetwork("mid", &logv1.NetworkSpec{Cidr: "10.1.0.0/29", Gateway: "10.1.0.3"})
+	s := networkScene(t, "10.9.0.0/24")
+	s.request(&logv1.CreateNetworkOp{Name: "mid", Spec: &logv1.NetworkSpec{Cidr: "10.1.0.0/29", Gateway: "10.1.0.3"}})
 	for i, want := range []string{"10.1.0.1", "10.1.0.2", "10.1.0.4", "10.1.0.5", "10.1.0.6"} {
 		vm := fmt.Sprint("v", i)
-		if err := d.createWithInterfaces(vm, networkInterface("mid")).GetError(); err != nil || d.addressOf(vm, 0) != want {
-			t.Errorf("%s: %v %v", want, d.addressOf(vm, 0), err)
+		if err := s.request(createCmd(vm, imageSpec(networkInterface("mid")))).GetError(); err != nil || s.addressOf(vm, 0) != want {
+			t.Errorf("%s: %v %v", want, s.addressOf(vm, 0), err)
 		}
 	}
-	if err := d.createWithInterfaces("more", networkInterface("mid")).GetError(); err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED {
+	if err := s.request(createCmd("more", imageSpec(networkInterface("mid")))).GetError(); err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED {
 		t.Error(err)
 	}
-	if size, used := d.addresses.Use(d.Network("mid").Spec); size != 5 || used != 5 {
+	if size, used := s.addresses.Use(s.Network("mid").Spec); size != 5 || used != 5 {
 		t.Errorf("%d of %d", used, size)
 	}
 }
 
 func TestVMKeepsAddressUntilDeleted(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
-	d.createWithInterfaces("a", networkInterface("lan"))
-	d.createWithInterfaces("b", networkInterface("lan"))
-	mac := d.VM("b").Attachments[0].Mac
+	s := networkScene(t, "10.1.0.0/24")
+	s.request(createCmd("a", imageSpec(networkInterface("lan"))))
+	s.request(createCmd("b", imageSpec(networkInterface("lan"))))
+	mac := s.VM("b").Attachments[0].Mac
 	update := func(list ...*logv1.Interface) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "b", Spec: imageSpec(list...)}}}).GetError()
+		return s.request(&logv1.UpdateVMOp{Name: "b", Spec: imageSpec(list...)}).GetError()
 	}
 	if err := update(); err != nil { // remove all interfaces
 		t.Fatal(err)
 	}
-	if err := d.createWithInterfaces("c", networkInterface("lan")).GetError(); err != nil || d.addressOf("c", 0) != "10.1.0.4" {
-		t.Errorf("%v %v: what b had may be what it runs with", d.addressOf("c", 0), err)
+	if err := s.request(createCmd("c", imageSpec(networkInterface("lan")))).GetError(); err != nil || s.addressOf("c", 0) != "10.1.0.4" {
+		t.Errorf("%v %v: what b had may be what it runs with", s.addressOf("c", 0), err)
 	}
-	if err := update(networkInterface("lan"), networkInterface("lan")); err != nil || d.addressOf("b", 0) != "10.1.0.3" || d.addressOf("b", 1) != "10.1.0.5" || d.VM("b").Attachments[0].Mac != mac {
-		t.Errorf("%v %v", d.VM("b").Attachments, err)
+	if err := update(networkInterface("lan"), networkInterface("lan")); err != nil || s.addressOf("b", 0) != "10.1.0.3" || s.addressOf("b", 1) != "10.1.0.5" || s.VM("b").Attachments[0].Mac != mac {
+		t.Errorf("%v %v", s.VM("b").Attachments, err)
 	}
 	pinned := networkInterface("lan")
 	pinned.Address = "10.1.0.3"
-	if err := update(networkInterface("lan"), pinned); err != nil || d.addressOf("b", 0) != "10.1.0.5" || d.addressOf("b", 1) != "10.1.0.3" {
-		t.Errorf("%v %v: what is pinned chooses first", d.VM("b").Attachments, err)
+	if err := update(networkInterface("lan"), pinned); err != nil || s.addressOf("b", 0) != "10.1.0.5" || s.addressOf("b", 1) != "10.1.0.3" {
+		t.Errorf("%v %v: what is pinned chooses first", s.VM("b").Attachments, err)
 	}
 	pinned.Address = "10.1.0.2"
 	if err := update(pinned); err == nil || !strings.Contains(err.Message, "used by the VM a") {
 		t.Error(err)
 	}
 	for _, run := range []bool{false, true} {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "b", Run: run}}})
-		if d.addressOf("b", 1) != "10.1.0.3" {
-			t.Error(d.VM("b").Attachments)
+		s.request(&logv1.PowerOp{Name: "b", Run: run})
+		if s.addressOf("b", 1) != "10.1.0.3" {
+			t.Error(s.VM("b").Attachments)
 		}
 	}
-	_, list := d.Assignments(1, 0)
+	_, list := s.Assignments(1, 0)
 	for _, a := range list {
 		if a.Name == "b" && (len(a.Interfaces) != 2 || a.Interfaces[1].Address != "10.1.0.3/24" || a.Interfaces[1].Gateway != "10.1.0.1") {
 			t.Errorf("%v", a.Interfaces)
 		}
 	}
-	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err == nil || !strings.Contains(err.Message, "4 interfaces") {
+	if err := s.request(&logv1.DeleteNetworkOp{Name: "lan"}).GetError(); err == nil || !strings.Contains(err.Message, "4 interfaces") {
 		t.Error(err)
 	}
 	for _, vm := range []string{"a", "b", "c"} {
-		d.deleteAndAck(vm)
+		s.deleteAndAck(vm)
 	}
-	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err != nil {
+	if err := s.request(&logv1.DeleteNetworkOp{Name: "lan"}).GetError(); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestAttachmentsPerVMAreLimited(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
-	d.createWithInterfaces("a")
+	s := networkScene(t, "10.1.0.0/24")
+	s.request(createCmd("a", imageSpec()))
 	for i := range 100 {
 		w := networkInterface("lan")
 		w.Address = fmt.Sprintf("10.1.0.%d", i+10)
-		err := d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: imageSpec(w)}}}).GetError()
+		err := s.request(&logv1.UpdateVMOp{Name: "a", Spec: imageSpec(w)}).GetError()
 		if i < network.MaxAttachments && err != nil || i >= network.MaxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
 			t.Fatal(i, err)
 		}
@@ -262,39 +253,39 @@ func TestAttachmentsPerVMAreLimited(t *testing.T) {
 }
 
 func TestMACsAreUniqueInCluster(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	w := defaultInterface()
 	w.Mac = "02:00:00:00:00:0A"
-	if err := d.createWithInterfaces("a", w).GetError(); err != nil || d.VM("a").Attachments[0].Mac != "02:00:00:00:00:0a" {
-		t.Fatal(err, d.VM("a").Attachments)
+	if err := s.request(createCmd("a", imageSpec(w))).GetError(); err != nil || s.VM("a").Attachments[0].Mac != "02:00:00:00:00:0a" {
+		t.Fatal(err, s.VM("a").Attachments)
 	}
-	if err := d.createWithInterfaces("b", w).GetError(); err == nil || !strings.Contains(err.Message, "used by the VM a") {
+	if err := s.request(createCmd("b", imageSpec(w))).GetError(); err == nil || !strings.Contains(err.Message, "used by the VM a") {
 		t.Error(err)
 	}
 }
 
 // A host port is forwarded to one VM at a time.
 func TestPortsArePlaced(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
-	where := func(vm string) uint64 { return d.VM(vm).GetPlacement().GetNodeId() }
-	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080, 8081)))
+	s := networkScene(t, "10.1.0.0/24")
+	where := func(vm string) uint64 { return s.VM(vm).GetPlacement().GetNodeId() }
+	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080, 8081)))
 	udp := flakeWithPorts(1, 64, 0, 8080)
 	udp.GetFlake().Config.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
-	d.sendRequest(createCmd("udp", udp))
-	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0, 8081)))
+	s.request(createCmd("udp", udp))
+	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8081)))
 	if where("a") != 1 || where("udp") != 1 || where("b") != 0 {
 		t.Fatal(where("a"), where("udp"), where("b"))
 	}
-	if x, _ := d.Explain("b", 0); x.Verdicts[0].Reasons[0] != "already forwards its port 8081/tcp to the VM a" {
+	if x, _ := s.Explain("b", 0); x.Verdicts[0].Reasons[0] != "already forwards its port 8081/tcp to the VM a" {
 		t.Error(x.Verdicts[0].Reasons)
 	}
-	if x, _ := d.Explain("a", 0); !x.Verdicts[0].Fits {
+	if x, _ := s.Explain("a", 0); !x.Verdicts[0].Fits {
 		t.Error("its own ports are in its way: ", x.Verdicts[0].Reasons)
 	}
 	update := func(vm string, ports ...uint32) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: flakeWithPorts(1, 64, 0, ports...)}}}).GetError()
+		return s.request(&logv1.UpdateVMOp{Name: vm, Spec: flakeWithPorts(1, 64, 0, ports...)}).GetError()
 	}
-	d.sendRequest(createCmd("c", flakeWithPorts(1, 64, 0, 9000)))
+	s.request(createCmd("c", flakeWithPorts(1, 64, 0, 9000)))
 	if err := update("c", 8081); err == nil || !strings.Contains(err.Message, "already forwards its port 8081/tcp to the VM a") {
 		t.Error(err)
 	}
@@ -304,108 +295,107 @@ func TestPortsArePlaced(t *testing.T) {
 	if where("b") != 0 {
 		t.Error("a may run with what it had")
 	}
-	o := observationOf(d.VM("a"), logv1.Phase_PHASE_RUNNING)
+	o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 2
-	d.sendReport(1, o)
+	s.sendReport("n1", o)
 	if where("b") != 1 {
 		t.Error("a runs with its new spec, and b still waits")
 	}
 	for _, vm := range []string{"a", "b", "c", "udp"} {
-		d.deleteAndAck(vm)
+		s.deleteAndAck(vm)
 	}
-	if d.idx.PortOwners.Len() != 0 {
-		t.Errorf("%d ports are left", d.idx.PortOwners.Len())
+	if s.idx.PortOwners.Len() != 0 {
+		t.Errorf("%d ports are left", s.idx.PortOwners.Len())
 	}
 }
 
 // Nodes on one machine share their ports.
 func TestPortsOfOneMachineArePlacedOnce(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	second := func(space string) {
-		n := d.NodeByName("n2")
-		f := clone(d.Node(1).Host.Facts)
+		n := s.NodeByName("n2")
+		f := clone(s.Node(1).Host.Facts)
 		f.PortSpace = space
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: f}}})
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: "b", Epoch: d.Node(n.Id).Host.Epoch, Facts: f}}})
+		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: f})
+		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 	}
-	f := clone(d.Node(1).Host.Facts)
+	f := clone(s.Node(1).Host.Facts)
 	f.PortSpace = "here"
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: "b", Epoch: d.Node(1).Host.Epoch, Facts: f}}})
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level}}})
-	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
+	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level})
+	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
 	second("here")
-	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0, 8080)))
+	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8080)))
 	const why = "no host can run it: n1 already forwards its port 8080/tcp to the VM a; n2 has the same address as n1, which forwards port 8080/tcp to the VM a"
-	if st := d.VM("b").Status; d.VM("b").Placement != nil || st.Reason != NoHostCan || text.Sentence(st.Message) != why {
-		t.Fatal(d.VM("b").Placement, st)
+	if st := s.VM("b").Status; s.VM("b").Placement != nil || st.Reason != NoHostCan || text.Sentence(st.Message) != why {
+		t.Fatal(s.VM("b").Placement, st)
 	}
-	d.sendRequest(createCmd("other", flakeWithPorts(1, 64, 0, 8081)))
-	if d.VM("other").GetPlacement() == nil {
+	s.request(createCmd("other", flakeWithPorts(1, 64, 0, 8081)))
+	if s.VM("other").GetPlacement() == nil {
 		t.Error("another port is taken, too")
 	}
 	// A VM that is being deleted will release its port, so waiting helps.
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	d.sendRequest(createCmd("c", flakeWithPorts(1, 64, 0, 8080)))
-	if st := d.VM("c").Status; d.VM("c").Placement != nil || st.Reason != "NoHostFits" {
+	s.request(&logv1.DeleteVMOp{Name: "a"})
+	s.request(createCmd("c", flakeWithPorts(1, 64, 0, 8080)))
+	if st := s.VM("c").Status; s.VM("c").Placement != nil || st.Reason != "NoHostFits" {
 		t.Error(st)
 	}
 	second("there")
-	if d.VM("b").GetPlacement().GetNode() != "n2" {
-		t.Error("it does not go where the port is another one:", d.VM("b").Status)
+	if s.VM("b").GetPlacement().GetNode() != "n2" {
+		t.Error("it does not go where the port is another one:", s.VM("b").Status)
 	}
 }
 
 // A live migration needs the VM's ports on both nodes at once, so they must not share a port space.
 func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level}}})
-	d.bootHost(d.NodeByName("n2").Id)
+	s := networkScene(t, "10.1.0.0/24")
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level})
+	s.bootHost("n2")
 	space := func(name, space string) {
-		n := d.NodeByName(name)
-		f := clone(d.Node(1).Host.Facts)
+		n := s.NodeByName(name)
+		f := clone(s.Node(1).Host.Facts)
 		f.PortSpace = space
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 	}
 	space("n1", "here")
 	space("n2", "here")
-	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
-	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0)))
+	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
+	s.request(createCmd("b", flakeWithPorts(1, 64, 0)))
 	for _, name := range []string{"a", "b"} {
-		o := observationOf(d.VM(name), logv1.Phase_PHASE_RUNNING)
+		o := observationOf(s.VM(name), logv1.Phase_PHASE_RUNNING)
 		o.SpecGeneration, o.BuiltGeneration, o.Runner = 1, 1, &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
-		d.sendReport(d.VM(name).Placement.NodeId, o)
+		s.sendReport(s.VM(name).Placement.Node, o)
 	}
-	from, to := d.VM("a").Placement.Node, "n2"
+	from, to := s.VM("a").Placement.Node, "n2"
 	if from == to {
 		to = "n1"
 	}
 	want := " has the same address as " + from + ", which forwards port 8080/tcp to the VM until it has left"
 	for _, name := range []string{"", to} {
-		if r := d.requestMigration("a", name); !strings.Contains(r.GetError().GetMessage(), want) {
+		if r := s.request(&logv1.MigrateVMOp{Name: "a", To: name}); !strings.Contains(r.GetError().GetMessage(), want) {
 			t.Errorf("to %q: %v", name, r)
 		}
 	}
-	if r := d.requestMigration("b", ""); r.Error != nil {
+	if r := s.request(&logv1.MigrateVMOp{Name: "b"}); r.Error != nil {
 		t.Error("one without a port stays:", r.Error)
 	}
 	space(to, "there")
-	if r := d.requestMigration("a", ""); r.Error != nil {
+	if r := s.request(&logv1.MigrateVMOp{Name: "a"}); r.Error != nil {
 		t.Error("to other ports:", r.Error)
 	}
 }
 
 func TestNetworkRequiresHostWithBridges(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	f := defaultFacts()
 	f.Capacity, f.Hypervisors = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}, []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}}
-	n := d.Node(1)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
-	d.requestNetwork("wan", &logv1.NetworkSpec{Bridge: "br0"})
-	d.createWithInterfaces("a", networkInterface("wan"))
-	if x, _ := d.Explain("a", 0); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
+	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
+	s.request(&logv1.CreateNetworkOp{Name: "wan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
+	s.request(createCmd("a", imageSpec(networkInterface("wan"))))
+	if x, _ := s.Explain("a", 0); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
 		t.Error(x.Verdicts[0].Reasons)
 	}
-	if d.createWithInterfaces("b"); d.VM("b").Placement == nil {
+	if s.request(createCmd("b", imageSpec())); s.VM("b").Placement == nil {
 		t.Error("a VM without interfaces needs no bridge")
 	}
 }
@@ -434,21 +424,21 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	d := newNetworkCluster("10.1.0.0/24")
-	if err := d.requestNetwork("more", &logv1.NetworkSpec{Cidr: "10.1.0.128/25", Bridge: d.Network("lan").Spec.Bridge}).GetError(); err == nil || !strings.Contains(err.Message, "overlaps") {
+	s := networkScene(t, "10.1.0.0/24")
+	if err := s.request(&logv1.CreateNetworkOp{Name: "more", Spec: &logv1.NetworkSpec{Cidr: "10.1.0.128/25", Bridge: s.Network("lan").Spec.Bridge}}).GetError(); err == nil || !strings.Contains(err.Message, "overlaps") {
 		t.Error(err)
 	}
-	if err := d.createWithInterfaces("a", networkInterface("wan")).GetError(); err == nil || !strings.Contains(err.Message, "no network named") {
+	if err := s.request(createCmd("a", imageSpec(networkInterface("wan")))).GetError(); err == nil || !strings.Contains(err.Message, "no network named") {
 		t.Error(err)
 	}
 }
 
 // Overlap with another network or with a host's own subnet would make the host's routes ambiguous.
 func TestOverlappingNetworksAreRefused(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	report := &logv1.HostNetwork{Routes: []string{"192.168.7.0/24"}}
-	n := d.Node(FirstID)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Network: report}}})
+	n := s.Node(FirstID)
+	s.reportFrom(n.Name, &logv1.HostReportOp{Network: report})
 	for i, c := range []struct {
 		cidr, bridge, why string
 	}{
@@ -459,7 +449,7 @@ func TestOverlappingNetworksAreRefused(t *testing.T) {
 		{"192.168.7.64/26", "br0", ""}, // the operator's bridge may be attached to that subnet
 		{"10.2.0.0/24", "", ""},
 	} {
-		e := d.requestNetwork(fmt.Sprint("other", i), &logv1.NetworkSpec{Cidr: c.cidr, Bridge: c.bridge}).GetError()
+		e := s.request(&logv1.CreateNetworkOp{Name: fmt.Sprint("other", i), Spec: &logv1.NetworkSpec{Cidr: c.cidr, Bridge: c.bridge}}).GetError()
 		if (e == nil) != (c.why == "") || e != nil && (!strings.Contains(e.Message, c.why) || e.Advice == "") {
 			t.Errorf("%s on %q: %v", c.cidr, c.bridge, e)
 		}
@@ -470,13 +460,13 @@ func networkOp(name, cidr string) *logv1.CreateNetworkOp {
 	return &logv1.CreateNetworkOp{Name: name, Spec: &logv1.NetworkSpec{Cidr: cidr}}
 }
 
-func (s site) addNetwork(name, cidr string) *logv1.ClusterNetwork {
+func (s *scene) addNetwork(name, cidr string) *logv1.ClusterNetwork {
 	s.t.Helper()
 	return s.accept(networkOp(name, cidr)).GetNetwork()
 }
 
 func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	remove := &logv1.DeleteNetworkOp{Name: "lan"}
 	s.refuse(remove, codeNotFound, text.NetworkNotFound, "lan")
 	n := s.addNetwork("lan", "10.129.2.0/24")
@@ -487,8 +477,8 @@ func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
 	s.wantEvents(event{"NetworkCreated", "", "", text.NetworkCreated.With("lan", "10.129.2.0/24")})
 	s.refuse(networkOp("lan", "10.9.0.0/24"), codeExists, text.NetworkExists, "lan")
 	s.refuseInvalid(networkOp("-", "10.9.0.0/24"), "name")
-	s.createWithInterfaces("web", networkInterface("lan"))
-	s.createWithInterfaces("db", fixedInterface("10.129.2.9", ""))
+	s.request(createCmd("web", imageSpec(networkInterface("lan"))))
+	s.request(createCmd("db", imageSpec(fixedInterface("10.129.2.9", ""))))
 	s.refuse(remove, codePrecondition, text.NetworkInUse, 2, "lan", "db")
 	s.deleteAndAck("web")
 	s.refuse(remove, codePrecondition, text.NetworkInUse, 1, "lan", "db")
@@ -499,12 +489,12 @@ func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
 }
 
 func TestOverlapNamesTheFirstNetworkOrHost(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.addNetwork("dmz", "10.9.0.0/24")
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.addNetwork("wan", "10.1.3.0/24")
-	for _, host := range []uint64{s.ant, s.bee} {
-		s.reportNetwork(host, &logv1.HostNetwork{Routes: []string{"10.1.4.0/24", "192.168.0.0/24"}})
+	for _, host := range []uint64{s.id("ant"), s.id("bee")} {
+		s.reportNetwork(s.nameOf(host), &logv1.HostNetwork{Routes: []string{"10.1.4.0/24", "192.168.0.0/24"}})
 	}
 	s.refuse(networkOp("new", "10.1.0.0/16"), codePrecondition, text.NetworkOverlaps, "10.1.0.0/16", "lan", "10.1.2.0/24")
 	op := networkOp("new", "10.1.4.0/25")

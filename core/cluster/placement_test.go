@@ -16,30 +16,28 @@ var placePerEntry = New().retention.PerEntry
 
 // The status of a VM that no host can run names the obstacles, and follows changes of the hosts.
 func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	spec := imageSpec()
 	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}}).GetError(); err != nil {
-		t.Fatal(err)
-	}
+	s.accept(&logv1.CreateVMOp{Name: "web", Spec: spec})
 	is := func(reason, message string) {
 		t.Helper()
-		if st := d.VM("web").Status; st.Reason != reason || !strings.Contains(text.Sentence(st.Message), message) {
+		if st := s.VM("web").Status; st.Reason != reason || !strings.Contains(text.Sentence(st.Message), message) {
 			t.Errorf("%s %q, want %s %q", st.Reason, st.Message, reason, message)
 		}
 	}
 	is(NoHostCan, "no host can run it: n1 has no Firecracker")
-	was := d.VM("web").Status
+	was := s.VM("web").Status
 	says := func(change func(*logv1.HostFacts)) {
-		f := clone(d.Node(1).Host.Facts)
+		f := clone(s.Node(1).Host.Facts)
 		change(f)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	}
 	says(func(f *logv1.HostFacts) {})
-	if d.VM("web").Status != was {
+	if s.VM("web").Status != was {
 		t.Error("nothing is new, and it is written down again")
 	}
-	small := clone(d.Node(1).Host.Facts.Capacity)
+	small := clone(s.Node(1).Host.Facts.Capacity)
 	small.Vcpus, small.MemoryMib = 0, 32
 	says(func(f *logv1.HostFacts) {
 		f.Capacity = small
@@ -51,33 +49,33 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 // A VM gets the reason NoHostCan if it is larger than every host, or needs a missing label or
 // device. A VM that only waits for free capacity does not.
 func TestUnplaceableVMsAreReportedAtOnce(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
-	facts := d.Node(1).Host.Facts
+	s := networkScene(t, "10.1.0.0/24")
+	facts := s.Node(1).Host.Facts
 	create := func(name string, change func(*logv1.VMSpec)) *logv1.VMStatus {
 		t.Helper()
 		spec := imageSpec()
 		change(spec)
-		if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}}).GetError(); err != nil {
+		if err := s.request(&logv1.CreateVMOp{Name: name, Spec: spec}).GetError(); err != nil {
 			t.Fatal(name, err)
 		}
-		return d.VM(name).Status
+		return s.VM(name).Status
 	}
 	for name, c := range map[string]struct {
 		change func(*logv1.VMSpec)
 		why    string
 	}{
-		"memory": {func(s *logv1.VMSpec) { s.MemoryMib = facts.Capacity.MemoryMib + 1 }, "has only"},
-		"disk": {func(s *logv1.VMSpec) {
-			s.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: facts.Capacity.DiskMib + 1}}
+		"memory": {func(spec *logv1.VMSpec) { spec.MemoryMib = facts.Capacity.MemoryMib + 1 }, "has only"},
+		"disk": {func(spec *logv1.VMSpec) {
+			spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: facts.Capacity.DiskMib + 1}}
 		}, "MiB of disk space, and"},
-		"device": {func(s *logv1.VMSpec) { s.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}} }, "has only 0 devices of the kind gpu, and 1 are needed"},
-		"label":  {func(s *logv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} }, "does not have the label zone=mars"},
+		"device": {func(spec *logv1.VMSpec) { spec.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}} }, "has only 0 devices of the kind gpu, and 1 are needed"},
+		"label":  {func(spec *logv1.VMSpec) { spec.Require = map[string]string{"zone": "mars"} }, "does not have the label zone=mars"},
 	} {
 		if st := create(name, c.change); st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), c.why) {
 			t.Errorf("%s: %s %q, want %q", name, st.Reason, st.Message, c.why)
 		}
 	}
-	all := func(s *logv1.VMSpec) { s.MemoryMib = facts.Capacity.MemoryMib }
+	all := func(spec *logv1.VMSpec) { spec.MemoryMib = facts.Capacity.MemoryMib }
 	if st := create("first", all); st.Reason != "Placed" {
 		t.Error(st)
 	}
@@ -143,7 +141,7 @@ func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRunAbridged.With(clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
 	s.changeFacts("dog", nil)
 	s.wantVM("web", fields{"Revision": s.index - 1})
-	s.requestCordon("ant", true)
+	s.request(&logv1.CordonOp{Name: "ant", Cordoned: true})
 	large := s.fork()
 	large.changeFacts("ant", fields{"Capacity.MemoryMib": 9000})
 	large.wantVM("web", fields{"Status.Reason": "NoHostFits"})
@@ -216,7 +214,7 @@ func TestPlacementContinuesInNextEntry(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.known.tampered = true // the checks are slow with this many VMs
 	s.addVM("drained", imageSpec())
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	for i := range 2*placePerEntry + 1 {
 		spec := statelessSpec(fields{"MemoryMib": 9000})
@@ -225,7 +223,7 @@ func TestPlacementContinuesInNextEntry(t *testing.T) {
 		}
 		s.addVM(fmt.Sprint("vm", i), spec)
 	}
-	s.requestCordon("bee", false)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: false})
 	for _, placed := range []int{1, 3, 4} {
 		s.wantNode("bee", fields{"Host.Instances": placed})
 		wantEqual(t, s.Meta().PlaceMore, placed < 4)

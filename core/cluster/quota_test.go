@@ -11,8 +11,8 @@ import (
 )
 
 func TestQuotaDependsOnTheRole(t *testing.T) {
-	d := newDriver()
-	editor, admin := d.newUser("ann", logv1.Role_ROLE_EDITOR), d.newUser("bob", logv1.Role_ROLE_ADMIN)
+	s := singleNodeScene(t)
+	editor, admin := s.newUser("ann", logv1.Role_ROLE_EDITOR), s.newUser("bob", logv1.Role_ROLE_ADMIN)
 	for i, c := range []struct {
 		by      *logv1.Credential
 		bytes   int
@@ -21,25 +21,25 @@ func TestQuotaDependsOnTheRole(t *testing.T) {
 		{editor, 128<<20 - 1, ""}, {editor, 128 << 20, "128 editor 128"}, {editor, 130 << 20, "130 editor 128"},
 		{admin, 256<<20 - 1, ""}, {admin, 256 << 20, "256 admin 256"}, {nil, 1 << 30, ""},
 	} {
-		d.resourceBytes = c.bytes
+		s.resourceBytes = c.bytes
 		cmd := &logv1.Command{Credential: c.by, Op: &logv1.Command_CreateVolume{}}
-		if err := d.CheckQuota(cmd); strings.Join(err.GetArgs(), " ") != c.refusal {
+		if err := s.CheckQuota(cmd); strings.Join(err.GetArgs(), " ") != c.refusal {
 			t.Errorf("case %d: %v", i, err)
 		}
 	}
 }
 
 func TestFullStateRefusesOnlyGrowth(t *testing.T) {
-	d := newDriver()
-	admin, first := d.newUser("ann", logv1.Role_ROLE_ADMIN), createOp("a", 64, 1)
-	d.requestBy(admin, first)
-	d.resourceBytes = 1 << 30
+	s := singleNodeScene(t)
+	admin, first := s.newUser("ann", logv1.Role_ROLE_ADMIN), createOp("a", 64, 1)
+	s.requestBy(admin, first)
+	s.resourceBytes = 1 << 30
 	second := createOp("b", 64, 1)
 	second.Credential = admin
-	if err := d.Apply(d.Revision()+1, 1, second).Error; err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED || d.VM("b") != nil {
+	if err := s.Apply(s.Revision()+1, 1, second).Error; err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED || s.VM("b") != nil {
 		t.Errorf("a new VM: %v", err)
 	}
-	if err := d.CheckQuota(first); err != nil {
+	if err := s.CheckQuota(first); err != nil {
 		t.Errorf("a repeated request: %v", err)
 	}
 	growing := strings.Fields(`create_vm update_vm rollback_vm build_vm set_host_key create_snapshot add_snapshot
@@ -48,48 +48,48 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 	for i := range ops.Len() {
 		cmd, name := &logv1.Command{Credential: admin}, string(ops.Get(i).Name())
 		cmd.ProtoReflect().Mutable(ops.Get(i))
-		if err := d.CheckQuota(cmd); (err != nil) != slices.Contains(growing, name) {
+		if err := s.CheckQuota(cmd); (err != nil) != slices.Contains(growing, name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	one := map[string]string{"a": "b"}
 	for tags, refused := range map[*logv1.TagChange]bool{{Labels: one}: true, {Annotations: one}: true, {RemoveAnnotations: []string{"a"}}: false} {
-		if err := d.CheckQuota(&logv1.Command{Credential: admin, Tags: tags, Op: &logv1.Command_TagOnly{}}); (err != nil) != refused {
+		if err := s.CheckQuota(&logv1.Command{Credential: admin, Tags: tags, Op: &logv1.Command_TagOnly{}}); (err != nil) != refused {
 			t.Errorf("%v: %v", tags, err)
 		}
 	}
 }
 
 func TestDeletedVMReturnsItsQuota(t *testing.T) {
-	d := newDriver()
-	before := d.resourceBytes
-	d.sendRequest(createOp("a", 64, 1))
-	d.sendRequest(&logv1.Command{Tags: &logv1.TagChange{Annotations: map[string]string{"a": "b"}},
+	s := singleNodeScene(t)
+	before := s.resourceBytes
+	s.request(createOp("a", 64, 1))
+	s.request(&logv1.Command{Tags: &logv1.TagChange{Annotations: map[string]string{"a": "b"}},
 		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "a"}}})
-	if got, want := d.resourceBytes-before, proto.Size(d.VM("a")); got != want || want == 0 {
+	if got, want := s.resourceBytes-before, proto.Size(s.VM("a")); got != want || want == 0 {
 		t.Errorf("the VM uses %d bytes, want %d", got, want)
 	}
-	d.now += 3600e9 // the answers expire, and leave a floor
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	if d.resourceBytes != before {
-		t.Errorf("%d bytes are used, want %d", d.resourceBytes, before)
+	s.now += 3600e9 // the answers expire, and leave a floor
+	s.request(&logv1.DeleteVMOp{Name: "a"})
+	if s.resourceBytes != before {
+		t.Errorf("%d bytes are used, want %d", s.resourceBytes, before)
 	}
 }
 
 func TestLargeAnswersAreForgottenEarlier(t *testing.T) {
-	d := newDriver()
+	s := singleNodeScene(t)
 	remember := func(user string, n int, resp *logv1.Response) (kept int) {
 		var all []*logv1.Command
 		for i := range n {
 			all = append(all, &logv1.Command{Principal: user, RequestId: idOf(0, i)})
-			d.lastTx().rememberAnswer(all[i], resp)
-			d.Apply(d.Revision()+1, 1, &logv1.Command{Op: &logv1.Command_Place{}})
+			s.lastTx().rememberAnswer(all[i], resp)
+			s.Apply(s.Revision()+1, 1, &logv1.Command{Op: &logv1.Command_Place{}})
 		}
-		return len(slices.DeleteFunc(all, func(cmd *logv1.Command) bool { return d.recallAnswer(cmd) == nil }))
+		return len(slices.DeleteFunc(all, func(cmd *logv1.Command) bool { return s.recallAnswer(cmd) == nil }))
 	}
-	remember("quiet", 1000-d.answerCount, &logv1.Response{})
+	remember("quiet", 1000-s.answerCount, &logv1.Response{})
 	// Each of these counts 1000 times, so 199 of them reach the limit exactly.
-	if kept := remember("busy", 210, vmResponse(&logv1.VM{Name: strings.Repeat("x", 999<<10)})); kept != 199 || d.answerCount != 200_000 {
-		t.Errorf("%d large answers are kept, and all count as %d", kept, d.answerCount)
+	if kept := remember("busy", 210, vmResponse(&logv1.VM{Name: strings.Repeat("x", 999<<10)})); kept != 199 || s.answerCount != 200_000 {
+		t.Errorf("%d large answers are kept, and all count as %d", kept, s.answerCount)
 	}
 }

@@ -13,35 +13,35 @@ import (
 
 func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
 	const precondition = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	f := newFixture(t)
-	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
-	f.addToken("bob", apiToken, "ci")
-	f.accept(evictCmd(host.Name, false))
-	wantEqual(t, len(f.Tokens()), 1)
+	s := newScene(t)
+	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	s.addToken("bob", apiToken, "ci")
+	s.accept(evictCmd(host.Name, false))
+	wantEqual(t, len(s.Tokens()), 1)
 	keys := func() *logv1.SetAuthorityOp {
-		return &logv1.SetAuthorityOp{Authority: &logv1.Authority{Revision: f.Authority().GetRevision(), RetiredSecretIds: [][]byte{[]byte("old")}}}
+		return &logv1.SetAuthorityOp{Authority: &logv1.Authority{Revision: s.Authority().GetRevision(), RetiredSecretIds: [][]byte{[]byte("old")}}}
 	}
 	early := keys()
-	f.accept(evictCmd(server.Name, false))
-	wantList(t, f.Tokens())
-	f.refuse(keys(), precondition, text.KeysChanged)
-	f.lastTx().deleteNodeRecord(server.Id)
-	f.refuse(early, precondition, text.KeysChanged)
-	wantEqual(t, member.AreKeysExposed(f.Authority()), true)
-	f.accept(keys())
-	wantEqual(t, member.AreKeysExposed(f.Authority()), false)
+	s.accept(evictCmd(server.Name, false))
+	wantList(t, s.Tokens())
+	s.refuse(keys(), precondition, text.KeysChanged)
+	s.lastTx().deleteNodeRecord(server.Id)
+	s.refuse(early, precondition, text.KeysChanged)
+	wantEqual(t, member.AreKeysExposed(s.Authority()), true)
+	s.accept(keys())
+	wantEqual(t, member.AreKeysExposed(s.Authority()), false)
 
 	key := &logv1.HostKey{Vm: "web", PublicKey: "public", Encrypted: []byte("old secret")}
-	f.refuse(&logv1.SetHostKeyOp{Key: key}, precondition, text.KeysChanged)
+	s.refuse(&logv1.SetHostKeyOp{Key: key}, precondition, text.KeysChanged)
 	key.Encrypted = []byte("new secret")
-	f.accept(&logv1.SetHostKeyOp{Key: key, Replaces: key.PublicKey})
-	wantList(t, f.State.HostKeys())
+	s.accept(&logv1.SetHostKeyOp{Key: key, Replaces: key.PublicKey})
+	wantList(t, s.HostKeys())
 }
 
 func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	s.addVolume("data", 30, "bee")
-	s.executeOrders(s.bee)
+	s.executeOrders("bee")
 	spec := containerSpec(&logv1.ContainerImage{Reference: "web"})
 	spec.Volumes, spec.DeleteAfterEnd = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}, true
 	s.runVM("app", spec)
@@ -81,7 +81,7 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 }
 
 func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.accept(&logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "db", PublicKey: "public", Encrypted: []byte("x")}})
 	probing := func(host string) *logv1.Command {
 		return commandOf(&logv1.CreateVMOp{Name: "web", Spec: &logv1.VMSpec{
@@ -99,7 +99,7 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 }
 
 func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	at := func(address string) *logv1.VMSpec {
 		return &logv1.VMSpec{
 			Networks: []*logv1.Interface{{Address: address}}, Health: &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: "10.1.2.3"}}}}

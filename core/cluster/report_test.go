@@ -52,7 +52,7 @@ func TestOldSizeIsFreedWhenNewSpecRuns(t *testing.T) {
 
 func TestOldVolumeIsHeldWhileOldSpecMayRun(t *testing.T) {
 	s := newScene(t, "ant")
-	s.requestVolume("store", 30, "ant")
+	s.request(volumeOp("store", 30, "ant"))
 	s.runVM("web", specWithVolumes("store"))
 	s.accept(updateCmd("web", imageSpec()))
 	down := fields{"SpecGeneration": 1, "Phase": vmStopped}

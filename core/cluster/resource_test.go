@@ -16,18 +16,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (d *driver) withTags(name string, c *logv1.TagChange) *logv1.Response {
-	return d.sendRequest(&logv1.Command{Tags: c, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}}})
+func (s *scene) withTags(name string, c *logv1.TagChange) *logv1.Response {
+	return s.request(&logv1.Command{Tags: c, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}}})
 }
 
 // Hosts report all the time, so their reports must not make if_revision fail.
 func TestOnlyUserChangesConflict(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	read := d.sendRequest(createOp("a", 64, 1)).GetVm()
-	d.sendReport(FirstID, observationOf(read, logv1.Phase_PHASE_RUNNING))
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	read := s.request(createOp("a", 64, 1)).GetVm()
+	s.sendReport("n1", observationOf(read, logv1.Phase_PHASE_RUNNING))
 	stop := func(uid string, revision uint64) logv1.ErrorCode {
-		return d.sendRequest(&logv1.Command{IfUid: uid, IfRevision: revision, Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}}).GetError().GetCode()
+		return s.request(&logv1.Command{IfUid: uid, IfRevision: revision, Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}}).GetError().GetCode()
 	}
 	if code := stop("9-9", 0); code != logv1.ErrorCode_ERROR_CODE_CONFLICT {
 		t.Errorf("another uid: %v", code)
@@ -38,7 +38,7 @@ func TestOnlyUserChangesConflict(t *testing.T) {
 	if code := stop(read.Uid, read.Revision); code != logv1.ErrorCode_ERROR_CODE_CONFLICT {
 		t.Errorf("after a stop: %v", code)
 	}
-	if d.VM("a").Run {
+	if s.VM("a").Run {
 		t.Error("it was not stopped")
 	}
 }
@@ -46,59 +46,59 @@ func TestOnlyUserChangesConflict(t *testing.T) {
 // A request that may have been executed before a restore is refused as such, also if another user
 // has changed the VM since.
 func TestExpiredRequestIsNoConflict(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	d.sendRequest(createOp("a", 64, 1))
-	resp := d.applyNext(&logv1.Command{RequestId: "1000000-" + strings.Repeat("0", 32), IfUid: "9-9", Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}})
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	s.request(createOp("a", 64, 1))
+	resp := s.apply(&logv1.Command{RequestId: "1000000-" + strings.Repeat("0", 32), IfUid: "9-9", Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}})
 	if code := resp.GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
 		t.Errorf("the code is %v", code)
 	}
 }
 
 func TestLabelsChangeAtOnce(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	vm := d.sendRequest(createOp("a", 64, 1)).GetVm()
-	d.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "1", "y": "2"}, Annotations: map[string]string{"note": "any text, at all"}})
-	got := d.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "3"}, RemoveLabels: []string{"y"}}).GetVm()
-	if l := got.Tags.Labels; len(l) != 1 || l["x"] != "3" || got.Tags.Annotations["note"] == "" || !proto.Equal(got, d.VM("a")) {
-		t.Errorf("labels %v, annotations %v; stored %v", l, got.Tags.Annotations, d.VM("a").Tags)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	vm := s.request(createOp("a", 64, 1)).GetVm()
+	s.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "1", "y": "2"}, Annotations: map[string]string{"note": "any text, at all"}})
+	got := s.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "3"}, RemoveLabels: []string{"y"}}).GetVm()
+	if l := got.Tags.Labels; len(l) != 1 || l["x"] != "3" || got.Tags.Annotations["note"] == "" || !proto.Equal(got, s.VM("a")) {
+		t.Errorf("labels %v, annotations %v; stored %v", l, got.Tags.Annotations, s.VM("a").Tags)
 	}
 	if got.SpecGeneration != vm.SpecGeneration || got.AssignmentRevision != vm.AssignmentRevision {
 		t.Error("its host is told of a label")
 	}
-	if code := d.withTags("a", &logv1.TagChange{Labels: map[string]string{"a b": ""}}).GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_INVALID {
+	if code := s.withTags("a", &logv1.TagChange{Labels: map[string]string{"a b": ""}}).GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_INVALID {
 		t.Errorf("a label with a blank: %v", code)
 	}
 	// A label that a user gives a node counts for the choice of hosts.
 	cmd := createOp("b", 64, 1)
 	cmd.GetCreateVm().Spec.Require = map[string]string{"disk": "ssd"}
-	if d.sendRequest(cmd); d.VM("b").Placement != nil {
+	if s.request(cmd); s.VM("b").Placement != nil {
 		t.Fatal("it is placed without the label")
 	}
-	d.sendRequest(&logv1.Command{Tags: &logv1.TagChange{Labels: map[string]string{"disk": "ssd"}},
+	s.request(&logv1.Command{Tags: &logv1.TagChange{Labels: map[string]string{"disk": "ssd"}},
 		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: "n1"}}})
-	if d.VM("b").Placement == nil {
+	if s.VM("b").Placement == nil {
 		t.Error("it is not placed with the label")
 	}
 }
 
 // The spec is kept as it was written, so that a client can send it again.
 func TestWrittenSpecHasNoDefaults(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	written := createOp("a", 0, 0)
-	d.sendRequest(written)
-	vm := d.VM("a")
+	s.request(written)
+	vm := s.VM("a")
 	if !proto.Equal(vm.WrittenSpec, written.GetCreateVm().Spec) || vm.Spec.MemoryMib != 512 {
 		t.Fatalf("written %v, effective %v", vm.WrittenSpec, vm.Spec)
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}}})
-	if vm = d.VM("a"); vm.WrittenSpec.Vcpus != 2 || vm.WrittenSpec.MemoryMib != 0 || vm.Spec.Vcpus != 2 || vm.SpecGeneration != 2 {
+	s.request(&logv1.UpdateVMOp{Name: "a", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
+	if vm = s.VM("a"); vm.WrittenSpec.Vcpus != 2 || vm.WrittenSpec.MemoryMib != 0 || vm.Spec.Vcpus != 2 || vm.SpecGeneration != 2 {
 		t.Errorf("after an update: written %v, effective %v", vm.WrittenSpec, vm.Spec)
 	}
-	d.sendRequest(&logv1.Command{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "a"}}})
-	if vm = d.VM("a"); !proto.Equal(vm.WrittenSpec, written.GetCreateVm().Spec) {
+	s.request(&logv1.RollbackVMOp{Name: "a"})
+	if vm = s.VM("a"); !proto.Equal(vm.WrittenSpec, written.GetCreateVm().Spec) {
 		t.Errorf("after a rollback: %v", vm.WrittenSpec)
 	}
 }
@@ -106,36 +106,36 @@ func TestWrittenSpecHasNoDefaults(t *testing.T) {
 // A client adds a volume to the spec that it has read, and sends all of it. Defaults in that spec
 // would contradict the volume.
 func TestReadSpecTakesAVolume(t *testing.T) {
-	d := newStorageCluster()
-	wantAccepted(t, d.createWithVolumes("web"))
-	vm := d.VM("web")
-	wantAccepted(t, d.requestVolume("data", 1, vm.Placement.Node))
+	s := storageScene(t)
+	s.accept(createCmd("web", specWithVolumes()))
+	vm := s.VM("web")
+	s.accept(volumeOp("data", 1, vm.Placement.Node))
 	spec := proto.CloneOf(record.WrittenSpec(vm))
 	spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
 	update := func(revision uint64) *logv1.Response {
-		return d.sendRequest(&logv1.Command{IfRevision: revision, Op: &logv1.Command_UpdateVm{
+		return s.request(&logv1.Command{IfRevision: revision, Op: &logv1.Command_UpdateVm{
 			UpdateVm: &logv1.UpdateVMOp{Name: "web", Merge: true, Spec: spec, Fields: []string{"*"}}}})
 	}
 	if code := update(0).GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_INVALID {
 		t.Errorf("a whole replacement without a revision: %v", code)
 	}
 	wantAccepted(t, update(vm.Revision))
-	if got := d.VM("web").Volumes; len(got) != 1 || got[0].Volume != "data" {
+	if got := s.VM("web").Volumes; len(got) != 1 || got[0].Volume != "data" {
 		t.Errorf("it has the volumes %v", got)
 	}
 }
 
-// siteResources has the name of one resource of each kind in newSiteWithResources.
+// siteResources has the name of one resource of each kind in resourcesScene.
 var siteResources = map[logv1.Kind]string{
 	logv1.Kind_KIND_VM: "web", logv1.Kind_KIND_NODE: "ant", logv1.Kind_KIND_VOLUME: "data",
 	logv1.Kind_KIND_NETWORK: "lan", logv1.Kind_KIND_SNAPSHOT: "snap", logv1.Kind_KIND_IMAGE: fileNamed("1").Digest,
 }
 
-func newSiteWithResources(t *testing.T) site {
-	s := newContainerSite(t)
+func resourcesScene(t *testing.T) *scene {
+	s := containerScene(t)
 	s.runVM("web", imageSpec())
 	s.addVolume("data", 30, "bee")
-	s.executeOrders(s.bee)
+	s.executeOrders("bee")
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.takeSnapshot("snap", "web")
 	return s
@@ -148,7 +148,7 @@ func withTagChange(op proto.Message, c *logv1.TagChange) *logv1.Command {
 }
 
 func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	digest := fileNamed("1").Digest
 	for _, c := range []struct {
 		name, uid string
@@ -159,7 +159,7 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 			&logv1.DeleteVMOp{Name: "web"}, &logv1.UpdateVMOp{Name: "web"}, &logv1.RollbackVMOp{Name: "web"}, &logv1.BuildVMOp{Name: "web"},
 			&logv1.PowerOp{Name: "web"}, &logv1.PauseOp{Name: "web"}, &logv1.MigrateVMOp{Name: "web"}, &logv1.CancelMigrationOp{Name: "web"},
 		}},
-		{"ant", fmt.Sprint(s.ant), s.Node(s.ant), []proto.Message{
+		{"ant", fmt.Sprint(s.id("ant")), s.node("ant"), []proto.Message{
 			&logv1.CordonOp{Name: "ant"}, &logv1.DrainOp{Name: "ant"}, &logv1.RestoreNodeOp{Name: "ant"}, &logv1.ConfirmOffOp{Name: "ant"}, &logv1.RemoveNodeOp{Name: "ant"},
 		}},
 		{"data", s.Volume("data").Uid, s.Volume("data"), []proto.Message{&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}}},
@@ -183,7 +183,7 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 
 func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 	type pairs = map[string]string
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
 		op := &logv1.TagOnlyOp{Kind: kind, Name: siteResources[kind]}
 		change := func(c *logv1.TagChange, want *logv1.Tags) {
@@ -199,13 +199,13 @@ func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 		change(&logv1.TagChange{RemoveLabels: []string{"*"}, Labels: pairs{"b": "4"}}, &logv1.Tags{Labels: pairs{"b": "4"}, Annotations: pairs{"c": "3"}, LabelsRevision: first + 2})
 		wantAccepted(t, s.ignore(op))
 	}
-	wantEqual(t, maps.Equal(placement.HostLabels(s.Node(s.ant)), pairs{"host": "ant", "b": "4"}), true)
+	wantEqual(t, maps.Equal(placement.HostLabels(s.node("ant")), pairs{"host": "ant", "b": "4"}), true)
 	n := s.accept(withTagChange(&logv1.CordonOp{Name: "bee"}, &logv1.TagChange{Labels: pairs{"host": "own"}})).GetNode()
 	wantEqual(t, placement.HostLabels(n)["host"], "own")
 }
 
 func TestTagsAreValidatedWithTheExistingOnes(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	full := map[string]string{}
 	for vmspec.ValidateLabels("", full) == nil {
 		full[fmt.Sprint("l", len(full))] = ""
@@ -218,7 +218,7 @@ func TestTagsAreValidatedWithTheExistingOnes(t *testing.T) {
 }
 
 func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	change := &logv1.TagChange{Labels: map[string]string{"a": "1"}}
 	for _, op := range []proto.Message{
@@ -231,14 +231,14 @@ func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
 }
 
 func TestEntryOfTheClusterIsNotAUserChange(t *testing.T) {
-	s := newSite(t)
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.ant})
+	s := equippedScene(t)
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.id("ant")})
 	wantFields(t, s.Artifact(aKernel.Digest), fields{"Revision": s.index, "ChangeRevision": 0})
 }
 
 func TestLabelsOfTheSpecJoinThoseOfTheVM(t *testing.T) {
 	type pairs = map[string]string
-	s := newSite(t)
+	s := equippedScene(t)
 	labelled := func(labels pairs) *logv1.VMSpec {
 		spec := imageSpec()
 		spec.Labels = labels
@@ -256,7 +256,7 @@ func TestLabelsOfTheSpecJoinThoseOfTheVM(t *testing.T) {
 
 func TestGeneratedNameIsUnused(t *testing.T) {
 	for taken, want := range []string{"job-a0", "job-a0-0", "job-a0-1"} {
-		s := newSite(t)
+		s := equippedScene(t)
 		for _, name := range []string{"job-a0", "job-a0-0"}[:taken] {
 			s.accept(createCmd(name, imageSpec()))
 		}

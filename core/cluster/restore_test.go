@@ -12,7 +12,7 @@ import (
 )
 
 // restored returns the next generation, whose first server is the new node "heir".
-func (s scene) restored(changes ...fields) scene {
+func (s *scene) restored(changes ...fields) *scene {
 	s.t.Helper()
 	s = s.fork()
 	s.index += RestoreGap - 1
@@ -59,7 +59,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 
 func TestRestoreRenamesHostWhoseNameIsTaken(t *testing.T) {
 	old := webScene(t, statelessSpec())
-	old.requestVolume("store", 30, "ant")
+	old.request(volumeOp("store", 30, "ant"))
 	old.accept(&logv1.CreateSnapshotOp{Name: "monday", Vm: "web"})
 	s := old.restored(fields{"Node.Name": "ant"})
 	wantEqual(t, s.id("ant-gen7"), old.id("ant"))

@@ -14,34 +14,34 @@ import (
 // runner. The hosts' own hypervisor versions don't matter.
 func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	const qemu = logv1.Hypervisor_HYPERVISOR_QEMU
-	d := newNixCluster(t)
+	s := nixScene(t)
 	facts := func(n *logv1.Node, change func(*logv1.HostFacts)) {
 		f := clone(n.Host.Facts)
 		change(f)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 	}
 	for _, name := range []string{"n1", "n2", "n3"} {
-		facts(d.NodeByName(name), func(f *logv1.HostFacts) {
+		facts(s.NodeByName(name), func(f *logv1.HostFacts) {
 			f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: qemu, Version: "of " + name}}
 		})
 	}
 	spec := inlineSpec("{ }", 500)
 	spec.Hypervisor, spec.OnHostLoss = qemu, 1
-	d.must(t, createCmd("web", spec))
+	s.accept(createCmd("web", spec))
 	stays := func(words, advice string) {
 		t.Helper()
-		e := d.requestMigration("web", "").GetError()
+		e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError()
 		if !strings.Contains(e.GetMessage(), words) || !strings.Contains(e.GetAdvice(), advice) {
 			t.Fatalf("%q, %q; want %q, %q", e.GetMessage(), e.GetAdvice(), words, advice)
 		}
 	}
 	built := func(r *logv1.Runner) {
-		vm := d.VM("web")
+		vm := s.VM("web")
 		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 		o.SpecGeneration, o.BuiltGeneration, o.Runner = vm.SpecGeneration, vm.SpecGeneration, r
-		d.sendReport(vm.Placement.NodeId, o)
+		s.sendReport(vm.Placement.Node, o)
 	}
-	d.reportRunning("web")
+	s.observe("web", withoutBuild)
 	stays("the VM is being built", "shows when")
 	built(&logv1.Runner{StorePath: "/nix/store/2", Hypervisor: qemu, Stays: "it uses devices of its host"})
 	stays("it uses devices of its host", "--offline")
@@ -49,35 +49,34 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	stays("cloud-hypervisor", "--offline") // the runner's hypervisor takes precedence
 	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
 	var holder *logv1.Node
-	d.Nodes(func(n *logv1.Node) bool { // the last host other than the VM's
-		if n.Host != nil && n.Id != d.VM("web").Placement.NodeId {
+	s.Nodes(func(n *logv1.Node) bool { // the last host other than the VM's
+		if n.Host != nil && n.Id != s.VM("web").Placement.NodeId {
 			holder = n
 		}
 		return true
 	})
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: holder.Id, BootId: "b", Epoch: holder.Host.Epoch,
-		Prepared: []*logv1.Prepared{{Uid: d.VM("web").Uid, StorePath: "/nix/store/4"}}}}})
-	if why, _ := d.whyNotLive(d.VM("web")); why != "" {
+	s.reportFrom(holder.Name, &logv1.HostReportOp{Prepared: []*logv1.Prepared{{Uid: s.VM("web").Uid, StorePath: "/nix/store/4"}}})
+	if why, _ := s.whyNotLive(s.VM("web")); why != "" {
 		t.Fatal(why)
 	}
-	if r := d.requestMigration("web", ""); r.Error != nil || r.GetVm().GetMigration().GetTo() != holder.Name {
+	if r := s.request(&logv1.MigrateVMOp{Name: "web"}); r.Error != nil || r.GetVm().GetMigration().GetTo() != holder.Name {
 		t.Fatalf("it goes to %s (%v), and %s has what was built", r.GetVm().GetMigration().GetTo(), r.Error, holder.Name)
 	}
-	a := d.webAssignment(holder.Name)
-	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != d.Node(d.VM("web").Placement.NodeId).Address {
+	a := s.assigned(holder.Name, "web")
+	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != s.Node(s.VM("web").Placement.NodeId).Address {
 		t.Errorf("the target hears %v, to be had of %v", a.GetRunner(), a.RunnerAddresses)
 	}
-	d.requestCancel("web", false)
-	d.removedFrom(d.VM("web"))
-	d.reportRunning("web")
+	s.request(&logv1.CancelMigrationOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	s.observe("web", withoutBuild)
 	// KVM still depends on the host.
 	for _, name := range []string{"n1", "n2", "n3"} {
-		facts(d.NodeByName(name), func(f *logv1.HostFacts) {
-			f.Kvm = &logv1.KVM{Usable: name == d.VM("web").Placement.Node}
+		facts(s.NodeByName(name), func(f *logv1.HostFacts) {
+			f.Kvm = &logv1.KVM{Usable: name == s.VM("web").Placement.Node}
 		})
 	}
-	d.reportRunning("web")
-	if e := d.requestMigration("web", "").GetError(); !strings.Contains(e.GetMessage(), "whether KVM is usable") {
+	s.observe("web", withoutBuild)
+	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "whether KVM is usable") {
 		t.Errorf("%q", e.GetMessage())
 	}
 	// A volume that is a file of the host prevents the migration.
@@ -91,17 +90,17 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 }
 
 func TestHostWithRunnerNeedsFreePort(t *testing.T) {
-	d := newNixCluster(t)
+	s := nixScene(t)
 	spec := flakeWithPorts(1, 100, 0, 80)
-	d.must(t, createCmd("first", spec))
-	taken := d.VM("first").Placement.NodeId
-	second := &logv1.VM{Uid: "1-99", Spec: d.VM("first").Spec, Runner: &logv1.Runner{Nodes: []uint64{taken}}}
-	if id, _, ok := d.chooseHost(second, d.specNeed(second.Spec)); !ok || id == taken {
+	s.accept(createCmd("first", spec))
+	taken := s.VM("first").Placement.NodeId
+	second := &logv1.VM{Uid: "1-99", Spec: s.VM("first").Spec, Runner: &logv1.Runner{Nodes: []uint64{taken}}}
+	if id, _, ok := s.chooseHost(second, s.specNeed(second.Spec)); !ok || id == taken {
 		t.Errorf("chose host %d, and the port is in use on host %d", id, taken)
 	}
 }
 
-func (s scene) reportPrepared(host, vm string) {
+func (s *scene) reportPrepared(host, vm string) {
 	s.apply(edited(s.reportOf(host), fields{"Prepared": []*logv1.Prepared{{Uid: "7-1"}, {Uid: s.VM(vm).Uid, StorePath: "/nix/store/" + vm}}}))
 }
 
@@ -238,7 +237,7 @@ func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 	s := webScene(t, systemSpec())
 	s.editVM("web", fields{"WrittenSpec": nil})
 	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
-	if e := s.requestMigration("web", "").GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
+	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
 		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)
 	}
 }

@@ -11,12 +11,12 @@ import (
 )
 
 // filesOf returns what the host of a VM has of it.
-func (s scene) filesOf(name string, changes ...fields) *logv1.FoundVM {
+func (s *scene) filesOf(name string, changes ...fields) *logv1.FoundVM {
 	vm := s.VM(name)
 	return edited(&logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}, changes...)
 }
 
-func (s scene) reportFound(host string, list ...*logv1.FoundVM) {
+func (s *scene) reportFound(host string, list ...*logv1.FoundVM) {
 	s.apply(&logv1.FoundOp{NodeId: s.id(host), Found: list})
 }
 
@@ -25,7 +25,7 @@ func TestVMWaitsUntilItsDisksAreFound(t *testing.T) {
 	s.observe("web")
 	s.wantVM("web", fields{"Searching": true, "Disks.1.Missing": notFound})
 	s.refuseField(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}, codeInvalid, "new_disks", text.DiskNotMissing, "web", "data")
-	wantAccepted(t, s.requestStart("web"))
+	s.accept(startOp("web"))
 	wantFields(t, s.assigned("ant", "web"), fields{"Run": false})
 	files := s.filesOf("web", fields{"Incarnation.Index": 900, "Disks.1": "other"})
 	s.reportFound("ant", &logv1.FoundVM{Uid: "7-1"}, files)
@@ -74,8 +74,8 @@ func TestVMFollowsItsNewestDisks(t *testing.T) {
 
 func TestWritableVolumesFollowFoundVM(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("shared", 20, "ant")
-	old.requestVolume("store", 30, "ant")
+	old.request(volumeOp("shared", 20, "ant"))
+	old.request(volumeOp("store", 30, "ant"))
 	old.runVM("web", specWithVolumes("shared:ro", "store"))
 	s := old.restored(hostsOff)
 	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900}))
@@ -85,9 +85,9 @@ func TestWritableVolumesFollowFoundVM(t *testing.T) {
 
 func TestReplaceableVMWaitsOnlyForItsHostAndSettling(t *testing.T) {
 	base := webScene(t, withDisks(replace, "data")).restored()
-	steps := []func(scene){
-		func(s scene) { s.reportFound("ant") },
-		func(s scene) { s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()}) },
+	steps := []func(*scene){
+		func(s *scene) { s.reportFound("ant") },
+		func(s *scene) { s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()}) },
 	}
 	for first := range steps {
 		s := base.fork()
@@ -107,7 +107,7 @@ func TestUnmadeDiskIsMissingOnlyIfLostHostMayHaveIt(t *testing.T) {
 	old.addVM("db", statefulSpec())
 	old.addVM("web", statefulSpec())
 	old.restored().wantVM("web", fields{"Searching": false, "Disks.0.Missing": ""})
-	old.addHost("ant", func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 100 })
+	old.addHost("ant", fields{"Capacity.MemoryMib": 100})
 	s := old.restored(hostsOff)
 	s.addHost("bee")
 	s.wantHost("web", "")
@@ -122,7 +122,7 @@ func TestUnmadeDiskIsMissingOnlyIfLostHostMayHaveIt(t *testing.T) {
 
 func TestVolumeIsFoundWithItsVMOrSetAside(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	uid := old.requestVolume("store", 30, "ant").GetVolume().Uid
+	uid := old.request(volumeOp("store", 30, "ant")).GetVolume().Uid
 	old.addVM("web", statefulSpec(fields{"Volumes": specWithVolumes("store").Volumes}))
 	old.addVM("db", statefulSpec()) // keeps the record of bee after its loss
 	s := old.restored(hostsOff)
@@ -143,12 +143,12 @@ func TestHandedOverDisksCountOnlyIfMoveIsKnownToHaveFailed(t *testing.T) {
 	during := before.fork()
 	move := during.accept(&logv1.MigrateVMOp{Name: "web"}).Revision
 	after := during.fork()
-	after.requestCancel("web", false)
+	after.request(&logv1.CancelMigrationOp{Name: "web"})
 	target := func(id uint64, change fields) []*logv1.FoundVM {
 		return []*logv1.FoundVM{before.filesOf("web", fields{"Incarnation.Index": id}, change)}
 	}
 	for name, c := range map[string]struct {
-		backup scene
+		backup *scene
 		move   uint64
 		onBee  []*logv1.FoundVM
 		usable bool
@@ -181,7 +181,7 @@ func TestHandedOverDisksCountOnlyIfMoveIsKnownToHaveFailed(t *testing.T) {
 
 func TestVolumeThatMayBeOnUnknownHostIsLost(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 30, "ant")
+	old.request(volumeOp("store", 30, "ant"))
 	old.runVM("web", specWithVolumes("store"))
 	handedOver := []*logv1.FoundVM{old.filesOf("web", fields{"HandedOver": 900})}
 	arriving := []*logv1.FoundVM{old.filesOf("web", fields{"Incarnation.Index": 900, "Arriving": true})}

@@ -7,14 +7,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (s scene) reportVolume(host, name string, changes ...fields) {
+func (s *scene) reportVolume(host, name string, changes ...fields) {
 	r := edited(&logv1.VolumeReport{Uid: s.Volume(name).Uid, Name: name, SizeMib: 20}, changes...)
 	s.apply(&logv1.FoundOp{NodeId: s.id(host), Volumes: []*logv1.VolumeReport{r}})
 }
 
 func TestVolumeWithoutHostInBackupIsSearched(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 20, "")
+	old.request(volumeOp("store", 20, ""))
 	base := old.restored(hostsOff)
 	base.reportFound("ant")
 	base.addHost("cat")
@@ -39,7 +39,7 @@ func TestVolumeWithoutHostInBackupIsSearched(t *testing.T) {
 
 func TestUnusedVolumeIsWhereItsNewestFileIs(t *testing.T) {
 	old := newScene(t, "ant", "bee", "cat")
-	old.requestVolume("store", 20, "ant")
+	old.request(volumeOp("store", 20, "ant"))
 	copyOn := map[string]uint64{"ant": 0, "bee": 900, "cat": 800}
 	for _, order := range [][]string{{"ant", "bee", "cat"}, {"cat", "bee", "ant"}} {
 		s := old.restored()
@@ -52,7 +52,7 @@ func TestUnusedVolumeIsWhereItsNewestFileIs(t *testing.T) {
 
 func TestVolumeOnOtherHostIsNotCreatedForItsReader(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 20, "ant")
+	old.request(volumeOp("store", 20, "ant"))
 	old.addVM("web", specWithVolumes("store:ro"))
 	s := old.restored()
 	s.reportVolume("bee", "store", fields{"Copy": 900})
@@ -61,14 +61,14 @@ func TestVolumeOnOtherHostIsNotCreatedForItsReader(t *testing.T) {
 
 func TestSearchNoticesVanishedCopyWithoutOrder(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 20, "ant")
+	old.request(volumeOp("store", 20, "ant"))
 	s := old.restored()
 	label := &logv1.CopyLabel{Session: &logv1.Incarnation{Generation: 1, Index: 901}}
 	s.reportVolume("bee", "store", fields{"Copy": 900, "Replication": &logv1.ReplicationReport{Label: label, Key: make([]byte, 32)}})
 	report := s.reportOf("bee")
 	report.Volumes = s.UnrecordedVolumes(s.id("bee"), &logv1.VolumeInventory{Sequence: 1000})
 	wantEqual(t, len(report.Volumes.GetChanged()), 1)
-	wantEqual(t, observeCopy(s.State.copySite(), s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
+	wantEqual(t, observeCopy(s.copySite(), s.id("bee"), report.Volumes.Changed[0], 0).Volume.Replication.Found[0].Label.Partial, true)
 }
 
 func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
@@ -95,13 +95,13 @@ func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 // Seed 1345073: the search ended without an event, and the VM waited for an unrelated request.
 func TestEndOfVolumeSearchRetriesWaitingVMs(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	old.requestVolume("store", 20, "ant")
+	old.request(volumeOp("store", 20, "ant"))
 	s := old.restored()
 	s.editNode("bee", fields{"Cordoned": true}) // a new copy would cause an event
 	s.reportVolume("bee", "store", fields{"Replication": &logv1.ReplicationReport{Label: &logv1.CopyLabel{Partial: true}, Key: make([]byte, 32)}})
 	s.reportVolume("ant", "store")
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": true})
-	s.apply(s.State.DueRepairs(s.meta.LoggedTime))
+	s.apply(s.DueRepairs(s.meta.LoggedTime))
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": false})
 	wantEqual(t, s.meta.PlaceMore, true)
 }

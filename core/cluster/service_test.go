@@ -75,7 +75,7 @@ func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
 }
 
 // drainReplicas drains the host of replicas that can't move live, because they run an older spec.
-func drainReplicas(t *testing.T, names ...string) scene {
+func drainReplicas(t *testing.T, names ...string) *scene {
 	s := newScene(t, "ant")
 	for _, name := range names {
 		s.addVM(name, replicaSpec("web", tcpPort(80)))

@@ -19,112 +19,112 @@ func sessionCmd(id uint64, end bool) *logv1.Command {
 }
 
 // openSession creates a session.
-func (b snapshotBench) openSession() uint64 {
-	b.t.Helper()
-	r := b.sendRequest(sessionCmd(0, false))
+func (s *scene) openSession() uint64 {
+	s.t.Helper()
+	r := s.request(sessionCmd(0, false))
 	if r.GetSession().GetId() == 0 {
-		b.t.Fatal(r)
+		s.t.Fatal(r)
 	}
 	return r.GetSession().Id
 }
 
 // expireSessions advances the time past sessionTTL, and applies a CollectOp.
-func (b snapshotBench) expireSessions() {
-	b.now += sessionTTL + 1e9
-	if !b.CollectDue(b.now) {
-		b.t.Error("the leader would not look at a session that is over")
+func (s *scene) expireSessions() {
+	s.now += sessionTTL + 1e9
+	if !s.CollectDue(s.now) {
+		s.t.Error("the leader would not look at a session that is over")
 	}
-	b.applyNext(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
+	s.apply(&logv1.CollectOp{})
 }
 
 func TestSessionEndsPauseOfLostClient(t *testing.T) {
-	b := newSnapshotBench(t)
-	id := b.openSession()
-	b.mustAccept(pauseCmd("web", true, id))
-	began := b.VM("web").PauseRevision
+	s := snapshotScene(t)
+	id := s.openSession()
+	s.accept(pauseCmd("web", true, id))
+	began := s.VM("web").PauseRevision
 	for range 3 { // renewals keep the session open
-		b.now += sessionTTL / 2
-		b.mustAccept(sessionCmd(id, false))
+		s.now += sessionTTL / 2
+		s.accept(sessionCmd(id, false))
 	}
-	if vm := b.VM("web"); !vm.Paused || vm.PauseRevision != began || began == 0 {
+	if vm := s.VM("web"); !vm.Paused || vm.PauseRevision != began || began == 0 {
 		t.Fatalf("the VM is %v", vm)
 	}
-	b.expireSessions()
-	if vm := b.VM("web"); vm.Paused || vm.PauseRevision != 0 || vm.PauseSession != 0 {
+	s.expireSessions()
+	if vm := s.VM("web"); vm.Paused || vm.PauseRevision != 0 || vm.PauseSession != 0 {
 		t.Errorf("the VM is %v", vm)
 	}
-	if b.Session(id) != nil {
+	if s.Session(id) != nil {
 		t.Error("the session is still there")
 	}
 	// A request of the lost client that arrives late pauses nothing.
-	b.mustRefuse(t, pauseCmd("web", true, id), "session")
-	b.mustRefuse(t, sessionCmd(id, false), "session")
-	b.mustAccept(sessionCmd(id, true))
+	s.refuseWith(pauseCmd("web", true, id), "session")
+	s.refuseWith(sessionCmd(id, false), "session")
+	s.accept(sessionCmd(id, true))
 }
 
 func TestUserOverridesPauseOfSession(t *testing.T) {
-	b := newSnapshotBench(t)
-	id, other := b.openSession(), b.openSession()
-	b.mustAccept(pauseCmd("web", true, id))
-	b.mustRefuse(t, pauseCmd("web", true, other), "another backup")
-	b.mustAccept(pauseCmd("web", true, 0))
-	b.mustAccept(sessionCmd(id, true))
-	if !b.VM("web").Paused {
+	s := snapshotScene(t)
+	id, other := s.openSession(), s.openSession()
+	s.accept(pauseCmd("web", true, id))
+	s.refuseWith(pauseCmd("web", true, other), "another backup")
+	s.accept(pauseCmd("web", true, 0))
+	s.accept(sessionCmd(id, true))
+	if !s.VM("web").Paused {
 		t.Error("the end of a session resumes what a user has paused")
 	}
-	b.mustAccept(pauseCmd("web", false, 0))
+	s.accept(pauseCmd("web", false, 0))
 
-	b.mustAccept(pauseCmd("web", true, other))
-	first := b.VM("web").PauseRevision
-	b.mustAccept(pauseCmd("web", false, 0))
-	b.mustAccept(pauseCmd("web", true, 0))
-	if b.VM("web").PauseRevision == first {
+	s.accept(pauseCmd("web", true, other))
+	first := s.VM("web").PauseRevision
+	s.accept(pauseCmd("web", false, 0))
+	s.accept(pauseCmd("web", true, 0))
+	if s.VM("web").PauseRevision == first {
 		t.Error("nobody can tell that the VM ran in between")
 	}
-	b.expireSessions()
-	if !b.VM("web").Paused {
+	s.expireSessions()
+	if !s.VM("web").Paused {
 		t.Error("the end of a session resumes what a user has paused since")
 	}
 }
 
 func TestSessionDeletesItsSnapshots(t *testing.T) {
-	b := newSnapshotBench(t)
-	id := b.openSession()
-	take := b.takeCmd("s")
+	s := snapshotScene(t)
+	id := s.openSession()
+	take := commandOf(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
 	take.Session = id
-	b.mustAccept(take)
-	b.mustAccept(b.takeCmd("stays"))
-	b.expireSessions()
-	if p := b.Snapshot("s"); p != nil && p.State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+	s.accept(take)
+	s.accept(&logv1.CreateSnapshotOp{Name: "stays", Vm: "web"})
+	s.expireSessions()
+	if p := s.Snapshot("s"); p != nil && p.State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 		t.Errorf("the snapshot is %s", p.State)
 	}
-	if p := b.Snapshot("stays"); p.GetState() != snapCreating {
+	if p := s.Snapshot("stays"); p.GetState() != snapCreating {
 		t.Errorf("the user's own snapshot is %v", p)
 	}
 }
 
 func TestSessionDeletesUnusedVolumes(t *testing.T) {
-	b := newSnapshotBench(t)
-	id := b.openSession()
+	s := snapshotScene(t)
+	id := s.openSession()
 	for _, name := range []string{"used", "unused"} {
-		b.mustAccept(&logv1.Command{Session: id, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 10}}}})
+		s.accept(&logv1.Command{Session: id, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 10}}}})
 	}
-	spec := clone(b.VM("web").Spec)
+	spec := clone(s.VM("web").Spec)
 	spec.Volumes = []*logv1.VolumeMount{{Volume: "used"}}
-	b.must(t, createCmd("db", spec))
+	s.accept(createCmd("db", spec))
 	// Once a VM has used it, a volume stays, also without the VM.
-	b.mustAccept(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
-	b.expireSessions()
-	if v := b.Volume("unused"); v != nil && !v.Deleting {
+	s.accept(&logv1.DeleteVMOp{Name: "db"})
+	s.expireSessions()
+	if v := s.Volume("unused"); v != nil && !v.Deleting {
 		t.Error("an unused volume stays")
 	}
-	if v := b.Volume("used"); v == nil || v.Deleting {
+	if v := s.Volume("used"); v == nil || v.Deleting {
 		t.Error("a volume that a VM has used is deleted")
 	}
 }
 
 // acceptIn sends a request whose result belongs to a session.
-func (s site) acceptIn(session uint64, op proto.Message) *logv1.Response {
+func (s *scene) acceptIn(session uint64, op proto.Message) *logv1.Response {
 	s.t.Helper()
 	cmd := commandOf(op)
 	cmd.Session = session
@@ -132,7 +132,7 @@ func (s site) acceptIn(session uint64, op proto.Message) *logv1.Response {
 }
 
 // collectAfter checks that nothing is collected at a deadline, and collects just after it.
-func (s site) collectAfter(deadline uint64) {
+func (s *scene) collectAfter(deadline uint64) {
 	s.t.Helper()
 	s.setNextTime(deadline)
 	s.ignore(&logv1.CollectOp{})
@@ -142,7 +142,7 @@ func (s site) collectAfter(deadline uint64) {
 }
 
 func TestSessionExpiresUnlessItIsRenewed(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	first := s.accept(&logv1.SessionOp{}).GetSession()
 	wantProto(t, first, &logv1.Session{Id: s.index, Owner: "alice", Deadline: s.now + sessionTTL})
 	second := s.accept(&logv1.SessionOp{}).GetSession()
@@ -157,7 +157,7 @@ func TestSessionExpiresUnlessItIsRenewed(t *testing.T) {
 }
 
 func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	id := s.accept(&logv1.SessionOp{}).GetSession().Id
 	taken := s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "taken", Vm: "web"}).GetSnapshot()
@@ -184,21 +184,21 @@ func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
 }
 
 func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	unrelated, id := s.accept(&logv1.SessionOp{}).GetSession(), s.accept(&logv1.SessionOp{}).GetSession().Id
 	s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "snap", Vm: "web"})
 	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
-	s.confirmKeepList(s.ant)
+	s.confirmKeepList("ant")
 	namesake := s.orderSnapshot("snap", "web")
 	for _, v := range [][2]string{{"again", ""}, {"deleting", "ant"}, {"attached", ""}, {"once", ""}} {
 		s.acceptIn(id, volumeOp(v[0], 30, v[1]))
 	}
-	s.dropVolumeNamed("again")
+	s.request(&logv1.DeleteVolumeOp{Name: "again"})
 	s.addVolume("again", 20, "")
-	s.dropVolumeNamed("deleting")
-	s.updateTo("web", "attached:ro")
-	s.createWithVolumes("db", "once")
+	s.request(&logv1.DeleteVolumeOp{Name: "deleting"})
+	s.request(updateCmd("web", specWithVolumes("attached:ro")))
+	s.request(createCmd("db", specWithVolumes("once")))
 	s.deleteAndAck("db")
 	volumes := listOf(s.Volumes)
 	s.accept(sessionCmd(id, true))
@@ -208,7 +208,7 @@ func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 }
 
 func TestSessionsAreLimited(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	for id := range uint64(record.CurrentLimits().OpenSessions - 1) {
 		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
 	}

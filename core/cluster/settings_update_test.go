@@ -15,7 +15,7 @@ func settingsOp(change fields) *logv1.SetSettingsOp {
 
 func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), fixtureSettings())
+	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), sceneSettings())
 	for why, change := range map[string]fields{
 		text.LevelIsAutomatic.With(Level + 1):        {"Level": Level + 1},
 		text.LeaseBelowRenewals.With("8.999s", "3s"): {"LeaseMs": 8999},
@@ -24,7 +24,7 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 		s.refuse(settingsOp(change), codeInvalid, text.SettingsInvalid, why)
 	}
 	change := fields{"LeaseMs": 21_000, "RenewMs": 7000}
-	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(fixtureSettings(), change))
+	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(sceneSettings(), change))
 	s.wantEvents(event{"SettingsChanged", "", "", clauses(text.SettingChanged.With("renew", "7s", "3s"), text.SettingChanged.With("lease", "21s", "15s"))})
 	s.wantVM("web", fields{"Placement.LeaseMs": 21_000})
 }
@@ -41,7 +41,7 @@ func TestRenewalsMustFitIntoEveryLease(t *testing.T) {
 func TestOvercommitMustCoverPlacedVCPUs(t *testing.T) {
 	s := webScene(t, statelessSpec(fields{"Vcpus": 20}))
 	s.refuse(settingsOp(fields{"VcpuOvercommitMilli": 2490}), codePrecondition, text.OvercommitTooLow, "ant", "2.49")
-	s.requestCordon("bee", true)
+	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.accept(settingsOp(fields{"VcpuOvercommitMilli": 2500}))
 	wantEqual(t, s.checkIndexes(), "")
 	s.addVM("db", statelessSpec())

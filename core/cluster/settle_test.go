@@ -141,16 +141,16 @@ func TestOtherBootThanInBackupKeepsLeaseLoose(t *testing.T) {
 	s.suspect("ant", false)
 	s.accept(&logv1.ConfirmOldOffOp{NodeIds: []uint64{s.id("bee")}})
 	s.apply(&logv1.SettleOp{Term: s.term, Accounted: true})
-	s.fenceHost(s.id("ant"), true)
+	s.fence("ant", epochFencedLong)
 	s.accept(s.bootOf("ant", "later"))
 	s.wantVM("web", fields{"Placement.Lease": leaseNone})
 }
 
 func TestPlacedVMJoinsNoBridgeUntilClusterSettles(t *testing.T) {
 	old := webScene(t, statelessSpec())
-	old.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"})
+	old.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"}})
 	s := old.restored()
-	s.addHost("cat", func(f *logv1.HostFacts) { f.Bridges = true })
+	s.addHost("cat", fields{"Bridges": true})
 	s.addVM("new", statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("default")}}))
 	s.wantHost("new", "cat")
 	join := &logv1.UpdateVMOp{Name: "new", Spec: statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("lan")}})}

@@ -21,29 +21,27 @@ func specWithShares(list ...*logv1.Share) *logv1.VMSpec {
 // A VM with shares needs a host that can serve them, and stays there if they are writable. Live
 // migrations and snapshots are refused.
 func TestSharesArePlaced(t *testing.T) {
-	d := newNetworkCluster("10.1.0.0/24")
+	s := networkScene(t, "10.1.0.0/24")
 	create := func(vm string, spec *logv1.VMSpec) {
 		t.Helper()
-		if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: spec}}}).GetError(); err != nil {
-			t.Fatal(err)
-		}
+		s.accept(&logv1.CreateVMOp{Name: vm, Spec: spec})
 	}
 	create("web", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"}))
-	if x, _ := d.Explain("web", 0); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || d.VM("web").Placement != nil {
+	if x, _ := s.Explain("web", 0); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || s.VM("web").Placement != nil {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	says := func(f *logv1.HostFacts) {
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	}
 	refuses := func(want string) {
 		t.Helper()
-		x, _ := d.Explain("web", 0)
-		st := d.VM("web").Status
+		x, _ := s.Explain("web", 0)
+		st := s.VM("web").Status
 		if reason := x.Verdicts[0].Reasons[0]; !strings.Contains(reason, want) || st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), "no host can run it: n1 "+reason) {
 			t.Errorf("%q, %s %q; want %q", reason, st.Reason, st.Message, want)
 		}
 	}
-	f := clone(d.Node(1).Host.Facts)
+	f := clone(s.Node(1).Host.Facts)
 	f.SharesWhy = "there is no virtiofsd"
 	says(f)
 	refuses("can't share directories with VMs: there is no virtiofsd")
@@ -58,7 +56,7 @@ func TestSharesArePlaced(t *testing.T) {
 	f = clone(f)
 	f.AllowPaths = []string{"/srv/"}
 	says(f)
-	vm := d.VM("web")
+	vm := s.VM("web")
 	if vm.Placement == nil {
 		t.Fatal("it is not placed where its folder can be shared")
 	}
@@ -68,14 +66,14 @@ func TestSharesArePlaced(t *testing.T) {
 	f = clone(f)
 	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: vm.Placement.Hypervisor, Version: "7.2"}}
 	says(f)
-	if why, _ := d.whyNotLive(d.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
+	if why, _ := s.whyNotLive(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
 		t.Errorf("it goes live: %q", why)
 	}
-	if why := d.whyNoSnapshot(d.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {
+	if why := s.whyNoSnapshot(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {
 		t.Errorf("it has snapshots: %q", why)
 	}
 	create("reader", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
-	if vmspec.WaitsForHost(d.VM("reader").Spec) {
+	if vmspec.WaitsForHost(s.VM("reader").Spec) {
 		t.Error("what only reads waits for its host")
 	}
 }

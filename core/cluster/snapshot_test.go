@@ -31,7 +31,7 @@ func pairsOf(records []*logv1.Record) iter.Seq2[[]byte, []byte] {
 }
 
 func TestEveryKindOfRecordIsLoaded(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	s.now += 2 * dedupeWindow
 	s.accept(&logv1.SetAuthorityOp{Authority: &logv1.Authority{}})
 	s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE})
@@ -39,7 +39,7 @@ func TestEveryKindOfRecordIsLoaded(t *testing.T) {
 	s.accept(hostKeyOp("web", "public"))
 	s.accept(updateCmd("web", snapshotSpec()))
 	s.addVolume("removed", 5, "")
-	s.dropVolumeNamed("removed")
+	s.request(&logv1.DeleteVolumeOp{Name: "removed"})
 
 	var records []*logv1.Record
 	s.Records(func(key string, value []byte) {

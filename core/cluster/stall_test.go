@@ -13,32 +13,28 @@ const (
 )
 
 // stallWriter reports a fault of all volumes on ant, in an inventory that lags behind by some revisions.
-func (s copyFixture) stallWriter(fault logv1.FileFault, lag uint64) {
-	revision, orders := s.VolumeOrders(s.ant)
-	inv := &logv1.VolumeInventory{Revision: revision - lag, Sequence: s.Node(s.ant).Host.VolumeSequence + 1}
+func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
+	revision, orders := s.VolumeOrders(s.id("ant"))
+	inv := &logv1.VolumeInventory{Revision: revision - lag, Sequence: s.node("ant").Host.VolumeSequence + 1}
 	for _, o := range orders {
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, Copy: o.Copy, Error: "why", Fault: fault})
 	}
-	s.reportFrom(s.ant, &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.ant, inv)})
+	s.reportFrom("ant", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("ant"), inv)})
 }
 
-func (s copyFixture) changeFacts(host uint64, change func(*logv1.HostFacts)) {
-	facts := clone(s.Node(host).Host.Facts)
-	change(facts)
-	s.reportFrom(host, &logv1.HostReportOp{Facts: facts})
-}
-
-func hangDisk(f *logv1.HostFacts) { f.DiskHangs = true }
-func fillDisk(f *logv1.HostFacts) { f.DiskShortage = &logv1.DiskShortage{NeededMib: 300} }
+var (
+	hangDisk = fields{"DiskHangs": true}
+	fillDisk = fields{"DiskShortage": &logv1.DiskShortage{NeededMib: 300}}
+)
 
 func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
-	healthy := func(*logv1.HostFacts) {}
-	lacksMemory := func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 1 }
+	healthy := fields{}
+	lacksMemory := fields{"Capacity.MemoryMib": 1}
 
 	for _, c := range []struct {
 		name   string
 		fault  logv1.FileFault
-		mirror func(*logv1.HostFacts)
+		mirror fields
 		waits  string // in 'vm explain'; empty: the VM leaves
 	}{
 		{"hung, and the mirror is healthy", faultHung, healthy, ""},
@@ -50,43 +46,43 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 		{"full, and the mirror hangs", faultFull, hangDisk, "waits for free space on ant"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newCopyFixture(t)
-			goodFacts := s.Node(s.bee).Host.Facts
-			s.changeFacts(s.bee, c.mirror)
+			s := copiesScene(t)
+			goodFacts := s.node("bee").Host.Facts
+			s.changeFacts("bee", c.mirror)
 			s.stallWriter(c.fault, 0)
 
 			if c.waits != "" {
 				wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
 				wantEqual(t, strings.Contains(s.explain(), c.waits), true)
-				wantEqual(t, s.State.DueRepairs(s.meta.LoggedTime) == nil, true)
+				wantEqual(t, s.DueRepairs(s.meta.LoggedTime) == nil, true)
 
-				s.reportFrom(s.bee, &logv1.HostReportOp{Facts: goodFacts})
-				s.apply(s.State.DueRepairs(s.meta.LoggedTime))
+				s.reportFrom("bee", &logv1.HostReportOp{Facts: goodFacts})
+				s.apply(s.DueRepairs(s.meta.LoggedTime))
 			}
 			wantFields(t, s.wantAssigned("db"), fields{"Remove": true, "Abandon": true})
-			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant})
+			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("ant")})
 
 			gone := observationOf(s.VM("db"), vmRunning)
 			gone.Removed = true
-			s.sendReport(s.ant, gone)
+			s.sendReport("ant", gone)
 			s.apply(&logv1.PlaceOp{})
-			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Placement.Abandoned": false})
-			s.wantInSync(s.bee)
+			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee"), "Placement.Abandoned": false})
+			s.wantInSync("bee")
 		})
 	}
 }
 
 func TestHungHostNeedNotCarryOutItsOrders(t *testing.T) {
-	s := newCopyFixture(t)
+	s := copiesScene(t)
 	s.stallWriter(faultHung, 1)
 	wantFields(t, s.wantAssigned("db"), fields{"Abandon": true})
 }
 
 func TestHungDiskIsShown(t *testing.T) {
-	s := newCopyFixture(t)
-	s.changeFacts(s.ant, hangDisk)
+	s := copiesScene(t)
+	s.changeFacts("ant", hangDisk)
 	wantFields(t, s.Shown(s.VM("db")), fields{"Status.Reason": diskHung})
 	wantEqual(t, strings.Contains(s.explain(), "the disk of the host does not respond"), true)
-	wantEqual(t, s.Unready(s.Node(s.ant)) != "", true)
-	wantEqual(t, s.couldRun(s.VM("db"), s.Node(s.ant)), false)
+	wantEqual(t, s.Unready(s.node("ant")) != "", true)
+	wantEqual(t, s.couldRun(s.VM("db"), s.node("ant")), false)
 }

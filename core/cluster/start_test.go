@@ -11,59 +11,59 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// newClusterOf returns a cluster with the named hosts, all of the same size.
-func newClusterOf(names ...string) *driver {
-	d := newDriver()
+// smallHostsScene returns a cluster with the named hosts, all of the same size.
+func smallHostsScene(t testingT, names ...string) *scene {
+	s := singleNodeScene(t)
 	for _, name := range names {
-		if d.NodeByName(name) == nil {
-			d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1}}})
+		if s.NodeByName(name) == nil {
+			s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1})
 		}
-		n := d.NodeByName(name)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: d.hostFacts()}}})
+		n := s.NodeByName(name)
+		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: defaultFacts()})
 	}
-	return d
+	return s
 }
 
 // reportStartFailure reports the nth failed start of a VM.
-func (d *driver) reportStartFailure(name string, n uint32) {
-	vm := d.VM(name)
+func (s *scene) reportStartFailure(name string, n uint32) {
+	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Message, o.Failures, o.Attempt, o.NeverRun = "StartFailed", "no space left on device", n, n, true
 	for _, disk := range vm.Disks { // the attempt has created the disks
 		o.Disks = append(o.Disks, disk.Uid)
 	}
-	d.sendReport(vm.Placement.NodeId, o)
+	s.sendReport(vm.Placement.Node, o)
 }
 
-func (d *driver) reportLeft(name string) {
-	vm := d.VM(name)
+func (s *scene) reportLeft(name string) {
+	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 	o.Removed, o.NeverRun = true, true
-	d.sendReport(vm.Placement.NodeId, o)
+	s.sendReport(vm.Placement.Node, o)
 }
 
 // A VM that has never started on its host is tried on each other one, and stays on the last.
 func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
-	d := newClusterOf("n1", "n2", "n3")
-	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s := smallHostsScene(t, "n1", "n2", "n3")
+	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	var tried []string
 	for range 2 {
-		p := d.VM("a").Placement
+		p := s.VM("a").Placement
 		tried = append(tried, p.Node)
-		d.reportStartFailure("a", 1)
-		if d.VM("a").Placement.Leaving {
+		s.reportStartFailure("a", 1)
+		if s.VM("a").Placement.Leaving {
 			t.Fatal("it leaves after one failure")
 		}
-		d.reportStartFailure("a", 2)
-		vm := d.VM("a")
+		s.reportStartFailure("a", 2)
+		vm := s.VM("a")
 		if !vm.Placement.Leaving || vm.Status.Reason != "NotStarted" || !strings.Contains(vm.Status.Message, "no space left") {
 			t.Fatalf("it stays on %s: %v", p.Node, vm.Status)
 		}
-		if _, list := d.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || !list[0].Disposal.All || list[0].Spec == nil {
+		if _, list := s.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || !list[0].Disposal.All || list[0].Spec == nil {
 			t.Fatalf("its host is told %v", list)
 		}
-		d.reportLeft("a")
-		vm = d.VM("a")
+		s.reportLeft("a")
+		vm = s.VM("a")
 		if vm.Placement == nil || slices.Contains(tried, vm.Placement.Node) {
 			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
 		}
@@ -73,7 +73,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			}
 		}
 	}
-	e, _ := d.Explain("a", 0)
+	e, _ := s.Explain("a", 0)
 	if !strings.Contains(e.Summary, "did not start on "+tried[1]) || !strings.Contains(e.Summary, "no space left on device") {
 		t.Error(e.Summary)
 	}
@@ -82,20 +82,20 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			t.Errorf("%s: fits %t, %v", v.Node, v.Fits, v.Reasons)
 		}
 	}
-	d.reportStartFailure("a", 2)
-	if vm := d.VM("a"); vm.Placement.Leaving || vm.Status.Phase != logv1.Phase_PHASE_FAILED {
+	s.reportStartFailure("a", 2)
+	if vm := s.VM("a"); vm.Placement.Leaving || vm.Status.Phase != logv1.Phase_PHASE_FAILED {
 		t.Errorf("there is no other host, and it leaves: %v", vm.Status)
 	}
 }
 
 // A VM that starts before its host receives the order to leave stays there.
 func TestVMThatStartsAfterAllStays(t *testing.T) {
-	d := newClusterOf("n1", "n2")
-	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	d.reportStartFailure("a", 2)
-	vm := d.VM("a")
-	d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
-	now := d.VM("a")
+	s := smallHostsScene(t, "n1", "n2")
+	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.reportStartFailure("a", 2)
+	vm := s.VM("a")
+	s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_RUNNING))
+	now := s.VM("a")
 	if now.Placement.Leaving || now.Status.Phase != logv1.Phase_PHASE_RUNNING || now.AssignmentRevision == vm.AssignmentRevision {
 		t.Errorf("%v, %v", now.Placement, now.Status)
 	}
@@ -103,63 +103,62 @@ func TestVMThatStartsAfterAllStays(t *testing.T) {
 
 // A VM with disks that were there before never leaves them because of a failure.
 func TestVMWithDisksStaysThoughItFails(t *testing.T) {
-	d := newClusterOf("n1", "n2")
-	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	vm := d.VM("a")
+	s := smallHostsScene(t, "n1", "n2")
+	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	for _, disk := range vm.Disks {
 		o.Disks = append(o.Disks, disk.Uid)
 	}
-	d.sendReport(vm.Placement.NodeId, o)
-	o = observationOf(d.VM("a"), logv1.Phase_PHASE_FAILED)
+	s.sendReport(vm.Placement.Node, o)
+	o = observationOf(s.VM("a"), logv1.Phase_PHASE_FAILED)
 	o.Failures = 5
-	d.sendReport(vm.Placement.NodeId, o)
-	if d.VM("a").Placement.Leaving {
+	s.sendReport(vm.Placement.Node, o)
+	if s.VM("a").Placement.Leaving {
 		t.Error("it has run there, and leaves")
 	}
 }
 
 // A VM whose disk is missing fails each start, and is not tried elsewhere with a new disk.
 func TestVMWithMissingDiskStays(t *testing.T) {
-	d := newClusterOf("n1", "n2")
-	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	vm := d.VM("a")
+	s := smallHostsScene(t, "n1", "n2")
+	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Failures, o.NeverRun = "DiskMissing", 2, true
 	for _, disk := range vm.Disks {
 		o.MissingDisks = append(o.MissingDisks, disk.Uid)
 	}
-	d.sendReport(vm.Placement.NodeId, o)
-	if now := d.VM("a"); now.Placement.Leaving || len(vm.Disks) == 0 {
+	s.sendReport(vm.Placement.Node, o)
+	if now := s.VM("a"); now.Placement.Leaving || len(vm.Disks) == 0 {
 		t.Errorf("it leaves the host that should have its disk: %v", now.Status)
 	}
 }
 
 // A host whose disk is nearly full gets no new VM, and its status gives the reason.
 func TestFullHostGetsNoNewVM(t *testing.T) {
-	d := newClusterOf("n1", "n2")
-	n := d.Node(1)
-	says := func(s *logv1.DiskShortage) {
-		f := clone(d.Node(1).Host.Facts)
-		f.DiskShortage = s
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+	s := smallHostsScene(t, "n1", "n2")
+	says := func(shortage *logv1.DiskShortage) {
+		f := clone(s.Node(1).Host.Facts)
+		f.DiskShortage = shortage
+		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	}
 	says(&logv1.DiskShortage{FreeMib: 100, NeededMib: 300})
 	for _, name := range []string{"a", "b", "c"} {
-		d.sendRequest(createOp(name, 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-		if p := d.VM(name).Placement; p.GetNode() != "n2" {
+		s.request(createOp(name, 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+		if p := s.VM(name).Placement; p.GetNode() != "n2" {
 			t.Errorf("%s is placed on %v", name, p)
 		}
 	}
-	if why := text.Sentence(d.Unready(d.Node(1))); !strings.Contains(text.Sentence(why), "nearly full") || !strings.Contains(why, "300 MiB") {
+	if why := text.Sentence(s.Unready(s.Node(1))); !strings.Contains(text.Sentence(why), "nearly full") || !strings.Contains(why, "300 MiB") {
 		t.Error(why)
 	}
-	if e, _ := d.Explain("a", 0); !strings.Contains(strings.Join(e.Verdicts[0].Reasons, "; "), "nearly full disk") {
+	if e, _ := s.Explain("a", 0); !strings.Contains(strings.Join(e.Verdicts[0].Reasons, "; "), "nearly full disk") {
 		t.Error(e.Verdicts)
 	}
 	says(nil)
-	d.sendRequest(createOp("d", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	if p := d.VM("d").Placement; p.GetNode() != "n1" || d.Unready(d.Node(1)) != "" {
+	s.request(createOp("d", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	if p := s.VM("d").Placement; p.GetNode() != "n1" || s.Unready(s.Node(1)) != "" {
 		t.Errorf("the shortage has ended, and d is placed on %v", p)
 	}
 }
@@ -167,16 +166,17 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 // After a failover, and after a return, the lost host is named.
 func TestExplainNamesTheLostHost(t *testing.T) {
 	for _, policy := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT} {
-		d := newClusterOf("n1", "n2", "n3")
-		d.wall = 86400e9
-		d.sendRequest(createOp("a", 300, policy))
-		vm := d.VM("a")
-		d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
-		n := d.Node(vm.Placement.NodeId)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: 1, Suspect: true}}})
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60, NodeId: n.Id, Epoch: 1, Term: d.term}}})
+		s := smallHostsScene(t, "n1", "n2", "n3")
+		s.wall = 86400e9
+		s.wallStopped = true
+		s.request(createOp("a", 300, policy))
+		vm := s.VM("a")
+		s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_RUNNING))
+		n := s.Node(vm.Placement.NodeId)
+		s.apply(&logv1.SuspectOp{NodeId: n.Id, Epoch: 1, Suspect: true})
+		s.apply(&logv1.FenceOp{WaitedNs: 1 << 60, NodeId: n.Id, Epoch: 1, Term: s.term})
 		named := false
-		d.Events(0, func(e *logv1.Event) bool {
+		s.Events(0, func(e *logv1.Event) bool {
 			named = named || e.Vm == "a" && e.Node == n.Name && strings.Contains(text.Sentence(e.Message), "lost")
 			return true
 		})
@@ -184,15 +184,15 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 			t.Errorf("%v: no event of the VM names the loss of its host", policy)
 		}
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
-			d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: 1, Facts: d.hostFacts()}}})
+			s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: 1, Facts: defaultFacts()})
 		}
-		vm = d.VM("a")
-		d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
+		vm = s.VM("a")
+		s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_RUNNING))
 		want := "the earlier host " + n.Name + " was lost at 1970-01-01 23:59:51 UTC"
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
 			want = "the host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"
 		}
-		if e, _ := d.Explain("a", 0); !strings.Contains(e.Summary, want) {
+		if e, _ := s.Explain("a", 0); !strings.Contains(e.Summary, want) {
 			t.Errorf("%v: %s", policy, e.Summary)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 func TestChangeNamesItsRecord(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	subjectsOf := func(c *Change) (list []string) {
 		for kind, name := range map[string]func() (string, bool){"VM": c.VM, "key": c.HostKey, "volume": c.Volume, "artifact": c.Artifact, "snapshot": c.Snapshot} {
 			if name, ok := name(); ok {
@@ -35,8 +35,8 @@ func TestChangeNamesItsRecord(t *testing.T) {
 		{hostKeyOp("web", "public"), []string{"key web"}},
 		{&logv1.DeleteVolumeOp{Name: "data"}, []string{"volume data"}},
 		{&logv1.DeleteImageOp{Name: "web"}, []string{"artifact " + digest}},
-		{&logv1.DeleteSnapshotOp{Name: "snap"}, []string{"snapshot snap", fmt.Sprint("node ", s.ant, true)}},
-		{&logv1.PowerOp{Name: "web"}, []string{"VM web", fmt.Sprint("node ", s.ant, true)}},
+		{&logv1.DeleteSnapshotOp{Name: "snap"}, []string{"snapshot snap", fmt.Sprint("node ", s.id("ant"), true)}},
+		{&logv1.PowerOp{Name: "web"}, []string{"VM web", fmt.Sprint("node ", s.id("ant"), true)}},
 	} {
 		s.apply(step.op)
 		var got []string
@@ -49,7 +49,7 @@ func TestChangeNamesItsRecord(t *testing.T) {
 
 // A copy that receives only the changes, as the disk does, equals the state.
 func TestChangesAndHashFollowTheRecords(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	disk, hashes := map[string]*logv1.Record{}, map[uint64]bool{}
 	for _, r := range s.Encode().Records {
 		disk[string(r.Key)] = r

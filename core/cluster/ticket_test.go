@@ -13,24 +13,23 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// newKeyedCluster returns the server s and the hosts a, b and c, whose keys are their names. The VM web runs on a.
-func newKeyedCluster(t *testing.T, spec *logv1.VMSpec) *driver {
-	d := newDriver()
-	d.qemu = true
+// keyedScene returns the server s and the hosts a, b and c, whose keys are their names. The VM web runs on a.
+func keyedScene(t *testing.T, spec *logv1.VMSpec) *scene {
+	s := singleNodeScene(t)
 	for _, digest := range []string{aKernel.Digest, lock1} {
-		d.must(t, &logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: 1, NodeId: 1}}})
+		s.accept(&logv1.AnnounceOp{Digest: digest, Size: 1, NodeId: 1})
 	}
 	for _, name := range []string{"s", "a", "b", "c"} {
-		d.must(t, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Key: name, Address: name + ":1", Server: name == "s", Host: name != "s", Level: 1}}})
-		facts := d.hostFacts()
+		s.accept(&logv1.AddNodeOp{Name: name, Key: name, Address: name + ":1", Server: name == "s", Host: name != "s", Level: 1})
+		facts := defaultFacts()
 		facts.Nix = true
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: d.NodeByName(name).Id, BootId: "b", Facts: facts}}})
+		s.apply(&logv1.HostBootOp{NodeId: s.NodeByName(name).Id, BootId: "b", Facts: facts})
 		if name == "a" {
-			d.must(t, createCmd("web", spec))
-			d.reportRunning("web")
+			s.accept(createCmd("web", spec))
+			s.observe("web", withoutBuild)
 		}
 	}
-	return d
+	return s
 }
 
 func replaceableImageSpec() *logv1.VMSpec {
@@ -39,21 +38,21 @@ func replaceableImageSpec() *logv1.VMSpec {
 	return spec
 }
 
-// expectUses compares all allowed uses of an object between two hosts, each as "HOLDER PURPOSE TARGET".
-func (d *driver) expectUses(t *testing.T, object string, want ...string) {
-	t.Helper()
+// wantUses compares all allowed uses of an object between two hosts, each as "HOLDER PURPOSE TARGET".
+func (s *scene) wantUses(object string, want ...string) {
+	s.t.Helper()
 	var got []string
 	for _, holder := range []string{"a", "b", "c"} {
 		for _, target := range []string{"a", "b", "c"} {
 			for p := range logv1.Purpose(len(logv1.Purpose_name) + 1) {
-				if holder != target && d.AllowedUse(use(holder, target, p, object)) == nil {
+				if holder != target && s.AllowedUse(use(holder, target, p, object)) == nil {
 					got = append(got, fmt.Sprint(holder, " ", strings.TrimPrefix(p.String(), "PURPOSE_"), " ", target))
 				}
 			}
 		}
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("%q: %q, want %q", object, got, want)
+		s.t.Errorf("%q: %q, want %q", object, got, want)
 	}
 }
 
@@ -62,41 +61,41 @@ func evictCmd(name string, off bool) *logv1.Command {
 }
 
 func TestHostMayReadOnlyTheImagesOfItsVMs(t *testing.T) {
-	d := newKeyedCluster(t, replaceableImageSpec())
-	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c")
-	for _, object := range []string{"", lock1, d.VM("web").Uid, access.MigrationObject(d.VM("web").Uid, 0)} {
-		d.expectUses(t, object)
+	s := keyedScene(t, replaceableImageSpec())
+	s.wantUses(aKernel.Digest, "a IMAGE b", "a IMAGE c")
+	for _, object := range []string{"", lock1, s.VM("web").Uid, access.MigrationObject(s.VM("web").Uid, 0)} {
+		s.wantUses(object)
 	}
-	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-	d.expectUses(t, aKernel.Digest)
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.wantUses(aKernel.Digest)
 }
 
 func TestOnlyTheSourceOfALiveMoveMaySend(t *testing.T) {
-	d := newKeyedCluster(t, replaceableImageSpec())
-	wantAccepted(t, d.requestMigration("web", "b"))
-	vm := d.VM("web")
+	s := keyedScene(t, replaceableImageSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "b"})
+	vm := s.VM("web")
 	move := fmt.Sprint(vm.Uid, "/", vm.Migration.Id)
-	d.expectUses(t, move, "a MIGRATION b")
-	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id+1))
-	d.expectUses(t, access.MigrationObject("other", vm.Migration.Id))
-	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c", "b IMAGE a", "b IMAGE c")
-	wantAccepted(t, d.requestCancel("web", false))
-	d.expectUses(t, move)
-	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c")
+	s.wantUses(move, "a MIGRATION b")
+	s.wantUses(access.MigrationObject(vm.Uid, vm.Migration.Id+1))
+	s.wantUses(access.MigrationObject("other", vm.Migration.Id))
+	s.wantUses(aKernel.Digest, "a IMAGE b", "a IMAGE c", "b IMAGE a", "b IMAGE c")
+	s.accept(&logv1.CancelMigrationOp{Name: "web"})
+	s.wantUses(move)
+	s.wantUses(aKernel.Digest, "a IMAGE b", "a IMAGE c")
 }
 
 func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	spec := inlineSpec("{ }", 100)
 	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 16}}}}
-	d := newKeyedCluster(t, spec)
-	d.reportBuilt(d.VM("web"), "/nix/store/a")
-	d.reportDisks("web")
-	vm := d.must(t, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: "b", Offline: true}}})
-	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
-	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id-1))
-	d.expectUses(t, "/nix/store/a", "b BUILD a")
-	wantAccepted(t, d.requestCancel("web", false))
-	d.expectUses(t, access.MigrationObject(vm.Uid, vm.Migration.Id))
+	s := keyedScene(t, spec)
+	s.reportBuilt(s.VM("web"), "/nix/store/a")
+	s.observe("web", withoutBuild)
+	vm := s.accept(&logv1.MigrateVMOp{Name: "web", To: "b", Offline: true}).GetVm()
+	s.wantUses(access.MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
+	s.wantUses(access.MigrationObject(vm.Uid, vm.Migration.Id-1))
+	s.wantUses("/nix/store/a", "b BUILD a")
+	s.accept(&logv1.CancelMigrationOp{Name: "web"})
+	s.wantUses(access.MigrationObject(vm.Uid, vm.Migration.Id))
 }
 
 func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
@@ -106,19 +105,19 @@ func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
 			if why == "prebuild" {
 				spec.Prebuild = 1
 			}
-			d := newKeyedCluster(t, spec)
-			d.requestCordon("c", true)
-			d.reportBuilt(d.VM("web"), "/nix/store/a")
+			s := keyedScene(t, spec)
+			s.request(&logv1.CordonOp{Name: "c", Cordoned: true})
+			s.reportBuilt(s.VM("web"), "/nix/store/a")
 			if why == "fallback" {
-				d.must(t, updateCmd("web", inlineSpec("{ a = 1; }", 100)))
+				s.accept(updateCmd("web", inlineSpec("{ a = 1; }", 100)))
 			}
 			if why != "prebuild" {
-				d.expectUses(t, "/nix/store/a")
-				d.fenceHost(d.NodeByName("a").Id, false)
+				s.wantUses("/nix/store/a")
+				s.fence("a", epochFenced)
 			}
-			d.expectUses(t, "/nix/store/a", "b BUILD a")
-			d.expectUses(t, "/nix/store/b")
-			d.expectUses(t, "")
+			s.wantUses("/nix/store/a", "b BUILD a")
+			s.wantUses("/nix/store/b")
+			s.wantUses("")
 		})
 	}
 }
@@ -128,16 +127,16 @@ func use(holder, target string, purpose logv1.Purpose, object string) access.Use
 }
 
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
-	d, now := newKeyedCluster(t, replaceableImageSpec()), access.LeaderTime{Term: 3, Logged: 5e9}
+	s, now := keyedScene(t, replaceableImageSpec()), access.LeaderTime{Term: 3, Logged: 5e9}
 	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
 	want := &logv1.Ticket{
-		Holder:    &logv1.Node{Id: d.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
+		Holder:    &logv1.Node{Id: s.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
 		TargetKey: "a", Purpose: exec, Object: "x", Term: 3, Deadline: 65e9,
 	}
-	if got, err := d.IssueTicket(use("s", "a", exec, "x"), now); err != nil || !proto.Equal(got, want) {
+	if got, err := s.IssueTicket(use("s", "a", exec, "x"), now); err != nil || !proto.Equal(got, want) {
 		t.Errorf("%v, %v", got, err)
 	}
-	d.must(t, evictCmd("a", false))
+	s.accept(evictCmd("a", false))
 	for u, why := range map[access.Use]string{
 		use("b", "c", image, "x"):            "no VM of b needs the image x at c",
 		use("a", "s", image, aKernel.Digest): "not a member",
@@ -145,7 +144,7 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 		use("s", "", exec, "x"):              "not a member",
 		use("stranger", "b", exec, "x"):      "not a member",
 	} {
-		if got, err := d.IssueTicket(u, now); got != nil || err.GetCode() != denied || !strings.Contains(err.GetMessage(), why) {
+		if got, err := s.IssueTicket(u, now); got != nil || err.GetCode() != denied || !strings.Contains(err.GetMessage(), why) {
 			t.Errorf("%v: %v, %v", u, got, err)
 		}
 	}
@@ -174,41 +173,41 @@ func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 }
 
 func TestEvictedHostKeepsItsVMsUntilTheFence(t *testing.T) {
-	d := newKeyedCluster(t, replaceableImageSpec())
-	id := d.NodeByName("a").Id
-	wantRefused(t, d.removeAsLost("a", false), "responds")
-	d.mustRefuse(t, evictCmd("a", true), "responds")
-	d.must(t, evictCmd("a", false))
-	if d.Member("a") != nil || d.VM("web").Placement.NodeId != id {
-		t.Fatalf("%v, %v", d.Member("a"), d.VM("web").Placement)
+	s := keyedScene(t, replaceableImageSpec())
+	id := s.NodeByName("a").Id
+	s.refuseWith(&logv1.RemoveNodeOp{Name: "a", Lost: true}, "responds")
+	s.refuseWith(evictCmd("a", true), "responds")
+	s.accept(evictCmd("a", false))
+	if s.Member("a") != nil || s.VM("web").Placement.NodeId != id {
+		t.Fatalf("%v, %v", s.Member("a"), s.VM("web").Placement)
 	}
-	if d.requestCordon("a-lost", false); placement.IsSchedulable(d.Node(id)) {
+	if s.request(&logv1.CordonOp{Name: "a-lost", Cordoned: false}); placement.IsSchedulable(s.Node(id)) {
 		t.Error("the evicted host gets new VMs")
 	}
-	if d.fenceHost(id, false); d.Node(id) != nil || d.VM("web").Placement.NodeId == id {
-		t.Errorf("%v, %v", d.Node(id), d.VM("web").Placement)
+	if s.fence("a", epochFenced); s.Node(id) != nil || s.VM("web").Placement.NodeId == id {
+		t.Errorf("%v, %v", s.Node(id), s.VM("web").Placement)
 	}
 }
 
 func TestLostNodeLosesItsLocalUsersAndTheirTokens(t *testing.T) {
-	d := newKeyedCluster(t, replaceableImageSpec())
+	s := keyedScene(t, replaceableImageSpec())
 	create := func(by *logv1.Credential, name string) *logv1.Credential {
-		return d.newToken(by, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_API, Name: name, Role: logv1.Role_ROLE_ADMIN})
+		return s.newToken(by, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_API, Name: name, Role: logv1.Role_ROLE_ADMIN})
 	}
-	for _, name := range []string{"a", "b", d.invitedNode("aa", logv1.NodeRole_NODE_ROLE_HOST).Name} {
-		d.must(t, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: "local/" + name, Role: logv1.Role_ROLE_ADMIN}}})
-		create(create(&logv1.Credential{Key: d.NodeByName(name).Key, LocalUser: "0"}, name), name+"-child")
+	for _, name := range []string{"a", "b", s.invitedNode("aa", logv1.NodeRole_NODE_ROLE_HOST).Name} {
+		s.accept(&logv1.SetRoleOp{Name: "local/" + name, Role: logv1.Role_ROLE_ADMIN})
+		create(create(&logv1.Credential{Key: s.NodeByName(name).Key, LocalUser: "0"}, name), name+"-child")
 	}
 	create(&logv1.Credential{Key: "s"}, "s")
-	d.newToken(&logv1.Credential{Key: "a", LocalUser: "7"}, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE})
-	d.must(t, evictCmd("a", false))
-	d.must(t, commandOf(&logv1.RemoveNodeOp{Name: "s", Lost: true})) // an eviction would revoke all tokens
-	d.must(t, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "b"}}})
+	s.newToken(&logv1.Credential{Key: "a", LocalUser: "7"}, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE})
+	s.accept(evictCmd("a", false))
+	s.accept(&logv1.RemoveNodeOp{Name: "s", Lost: true}) // an eviction would revoke all tokens
+	s.accept(&logv1.RemoveNodeOp{Name: "b"})
 	var left []string
-	for _, token := range d.Tokens() {
+	for _, token := range s.Tokens() {
 		left = append(left, token.Name)
 	}
-	for _, u := range d.Users() {
+	for _, u := range s.Users() {
 		left = append(left, u.Name)
 	}
 	if slices.Sort(left); !slices.Equal(left, []string{"aa", "aa-child", "b", "b-child", "local/aa", "local/n1"}) {

@@ -23,10 +23,10 @@ func tokenOp(kind logv1.TokenKind, name string) *logv1.CreateTokenOp {
 	return &logv1.CreateTokenOp{Hash: fmt.Sprint(kind, name), Kind: kind, Name: name, Role: roleEditor, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
 }
 
-func (f fixture) addToken(creator string, kind logv1.TokenKind, name string) *logv1.Token {
-	f.t.Helper()
-	r := f.apply(&logv1.Command{Principal: creator, Op: commandOf(tokenOp(kind, name)).Op})
-	wantAccepted(f.t, r)
+func (s *scene) addToken(creator string, kind logv1.TokenKind, name string) *logv1.Token {
+	s.t.Helper()
+	r := s.apply(&logv1.Command{Principal: creator, Op: commandOf(tokenOp(kind, name)).Op})
+	wantAccepted(s.t, r)
 	return r.GetToken()
 }
 
@@ -38,30 +38,30 @@ func TestValidateTokenNamesTheField(t *testing.T) {
 		{Kind: nodeToken, LifetimeMs: 1000}: "", {Kind: nodeToken, LifetimeMs: maxTokenLifetimeMs}: "",
 		{Kind: userToken, LifetimeMs: 1000}: "role", {Kind: apiToken, LifetimeMs: 1000, Role: roleNone, Hash: "hash"}: "name",
 	} {
-		if err := newFixture(t).request(op).Error; err.GetField() != field || (err == nil) != (field == "") {
+		if err := newScene(t).request(op).Error; err.GetField() != field || (err == nil) != (field == "") {
 			t.Errorf("%v: %v", op, err)
 		}
 	}
 }
 
 func TestTokenHasOnlyTheFieldsOfItsKind(t *testing.T) {
-	f := newFixture(t)
-	f.addToken("bob", apiToken, "other")
+	s := newScene(t)
+	s.addToken("bob", apiToken, "other")
 	for _, want := range []*logv1.Token{
 		{Kind: nodeToken, NodeRole: logv1.NodeRole_NODE_ROLE_HOST}, {Kind: userToken, Name: "ci", Role: roleEditor},
 		{Kind: apiToken, Name: "ci", Role: roleEditor}, {Kind: userToken, Name: "ci", Role: roleEditor},
 	} {
 		op := tokenOp(want.Kind, "ci")
-		got := f.accept(op).GetToken()
-		want.Hash, want.Id, want.Creator = op.Hash, f.index, "alice"
-		want.Deadline, want.ExpireTime = f.now+uint64(time.Hour), timestamppb.New(f.wallTime().AsTime().Add(time.Hour))
+		got := s.accept(op).GetToken()
+		want.Hash, want.Id, want.Creator = op.Hash, s.index, "alice"
+		want.Deadline, want.ExpireTime = s.now+uint64(time.Hour), timestamppb.New(s.wallTime().AsTime().Add(time.Hour))
 		wantProto(t, got, want)
 	}
-	f.refuse(tokenOp(apiToken, "ci"), codeExists, text.TokenNameInUse, "ci")
+	s.refuse(tokenOp(apiToken, "ci"), codeExists, text.TokenNameInUse, "ci")
 }
 
 func TestTokenIsValidUntilItsDeadline(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec()) // keeps the kernel from being collected
 	token := s.addToken("bob", apiToken, "ci")
 	later := s.addToken("bob", nodeToken, "")
@@ -76,33 +76,33 @@ func TestTokenIsValidUntilItsDeadline(t *testing.T) {
 }
 
 func TestRevocationIncludesTokensCreatedWithTheToken(t *testing.T) {
-	f := newFixture(t)
-	namesake, parent, other := f.addToken("bob", userToken, "ci"), f.addToken("bob", apiToken, "ci"), f.addToken("bob", apiToken, "other")
-	f.addToken("token/ci", apiToken, "child")
-	f.addToken("token/child", nodeToken, "")
-	f.refuse(&logv1.DeleteTokenOp{Id: 55}, codeNotFound, text.TokenNotFound, 55)
-	f.accept(&logv1.DeleteTokenOp{Id: namesake.Id})
-	wantEqual(t, len(f.Tokens()), 4)
-	wantProto(t, f.accept(&logv1.DeleteTokenOp{Id: parent.Id}).GetToken(), parent)
-	wantList(t, f.Tokens(), other)
+	s := newScene(t)
+	namesake, parent, other := s.addToken("bob", userToken, "ci"), s.addToken("bob", apiToken, "ci"), s.addToken("bob", apiToken, "other")
+	s.addToken("token/ci", apiToken, "child")
+	s.addToken("token/child", nodeToken, "")
+	s.refuse(&logv1.DeleteTokenOp{Id: 55}, codeNotFound, text.TokenNotFound, 55)
+	s.accept(&logv1.DeleteTokenOp{Id: namesake.Id})
+	wantEqual(t, len(s.Tokens()), 4)
+	wantProto(t, s.accept(&logv1.DeleteTokenOp{Id: parent.Id}).GetToken(), parent)
+	wantList(t, s.Tokens(), other)
 }
 
 func TestNewAuthorityRevokesAllTokens(t *testing.T) {
-	f := newFixture(t)
-	f.addToken("bob", apiToken, "ci")
-	f.refuse(&logv1.SetAuthorityOp{}, codeInvalid, text.OperationUnknown)
+	s := newScene(t)
+	s.addToken("bob", apiToken, "ci")
+	s.refuse(&logv1.SetAuthorityOp{}, codeInvalid, text.OperationUnknown)
 	op := &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("der")}}
-	f.accept(op)
-	wantProto(t, f.Authority(), &logv1.Authority{Certificate: []byte("der"), Revision: f.Revision()})
-	wantList(t, f.Tokens())
-	f.wantEvents(event{"AuthorityReplaced", "", "", text.AuthorityReplaced.With()})
+	s.accept(op)
+	wantProto(t, s.Authority(), &logv1.Authority{Certificate: []byte("der"), Revision: s.Revision()})
+	wantList(t, s.Tokens())
+	s.wantEvents(event{"AuthorityReplaced", "", "", text.AuthorityReplaced.With()})
 }
 
 func TestTokensAreLimited(t *testing.T) {
-	f := newFixture(t)
+	s := newScene(t)
 	for i := range maxTokens - 1 {
-		f.lastTx().putRecord(fmt.Sprint(tokenPrefix, i), &logv1.Token{})
+		s.lastTx().putRecord(fmt.Sprint(tokenPrefix, i), &logv1.Token{})
 	}
-	f.accept(tokenOp(apiToken, "last"))
-	f.refuse(tokenOp(apiToken, "more"), codeExhausted, text.TooManyTokens, maxTokens)
+	s.accept(tokenOp(apiToken, "last"))
+	s.refuse(tokenOp(apiToken, "more"), codeExhausted, text.TooManyTokens, maxTokens)
 }

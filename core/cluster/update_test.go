@@ -17,39 +17,22 @@ import (
 
 const lock1, lock2 = "1111111111111111111111111111111111111111111111111111111111111111", "2222222222222222222222222222222222222222222222222222222222222222"
 
-// newNixCluster returns a cluster with three hosts that have Nix, and two lock files.
-func newNixCluster(t *testing.T) *driver {
-	d := newDriver()
+// nixScene returns a cluster with three hosts that have Nix, and two lock files.
+func nixScene(t *testing.T) *scene {
+	s := singleNodeScene(t)
 	for _, name := range []string{"n2", "n3"} {
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1}}})
+		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1})
 	}
-	d.Nodes(func(n *logv1.Node) bool {
+	s.Nodes(func(n *logv1.Node) bool {
 		f := defaultFacts()
 		f.Nix = true
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Facts: f}}})
+		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Facts: f})
 		return true
 	})
 	for _, digest := range []string{lock1, lock2} {
-		d.must(t, &logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: 9, NodeId: 1}}})
+		s.accept(&logv1.AnnounceOp{Digest: digest, Size: 9, NodeId: 1})
 	}
-	return d
-}
-
-func (d *driver) must(t *testing.T, cmd *logv1.Command) *logv1.VM {
-	t.Helper()
-	r := d.sendRequest(cmd)
-	if r.Error != nil {
-		t.Fatal(r.Error.Message)
-	}
-	return r.GetVm()
-}
-
-func (d *driver) mustRefuse(t *testing.T, cmd *logv1.Command, words string) {
-	t.Helper()
-	r := d.sendRequest(cmd)
-	if !strings.Contains(r.GetError().GetMessage(), words) {
-		t.Fatalf("answered %v, not a refusal with %q", r, words)
-	}
+	return s
 }
 
 func inlineSpec(inline string, memory uint64) *logv1.VMSpec {
@@ -77,57 +60,57 @@ func pinsCmd(digest string) *logv1.Command {
 }
 
 // reportBuilt reports the newest spec as built and running.
-func (d *driver) reportBuilt(vm *logv1.VM, path string) *logv1.VM {
+func (s *scene) reportBuilt(vm *logv1.VM, path string) *logv1.VM {
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration, o.BuiltGeneration = vm.SpecGeneration, vm.SpecGeneration
 	o.Runner = &logv1.Runner{StorePath: path, ClosureBytes: 7, Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR}
-	d.sendReport(vm.Placement.NodeId, o)
-	return d.VM(vm.Name)
+	s.sendReport(vm.Placement.Node, o)
+	return s.VM(vm.Name)
 }
 
-func (d *driver) referenceCount(digest string) uint32 { return d.Artifact(digest).References }
+func (s *scene) referenceCount(digest string) uint32 { return s.Artifact(digest).References }
 
 // The next host fetches a recorded runner instead of building it again.
 func TestRunnerIsRecordedAndMoves(t *testing.T) {
-	d := newNixCluster(t)
-	d.must(t, pinsCmd(lock1))
-	vm := d.must(t, createCmd("web", inlineSpec("{ }", 100)))
+	s := nixScene(t)
+	s.accept(pinsCmd(lock1))
+	vm := s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm()
 	if vm.Pins.GetLock().GetDigest() != lock1 || vm.SpecGeneration != 1 {
 		t.Fatal(vm)
 	}
-	vm = d.reportBuilt(vm, "/nix/store/a")
+	vm = s.reportBuilt(vm, "/nix/store/a")
 	home := vm.Placement.NodeId
 	if vm.Runner.GetStorePath() != "/nix/store/a" || len(vm.Runner.Nodes) != 1 || vm.Runner.Nodes[0] != home {
 		t.Fatal(vm.Runner)
 	}
-	n := d.Node(home)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: home, Epoch: n.Host.Epoch, Term: d.term}}})
-	vm = d.VM("web")
+	n := s.Node(home)
+	s.apply(&logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: home, Epoch: n.Host.Epoch, Term: s.term})
+	vm = s.VM("web")
 	if vm.Placement == nil || vm.Placement.NodeId == home {
 		t.Fatal("it was not placed again", vm)
 	}
-	_, list := d.Assignments(vm.Placement.NodeId, 0)
+	_, list := s.Assignments(vm.Placement.NodeId, 0)
 	if a := list[0]; a.Runner.GetStorePath() != "/nix/store/a" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != n.Address {
 		t.Fatal("the new host is not told where the runner is", a)
 	}
 	// The host that comes back after another loss is preferred: it has the runner.
-	vm = d.reportBuilt(vm, "/nix/store/a")
+	vm = s.reportBuilt(vm, "/nix/store/a")
 	second := vm.Placement.NodeId
-	d.bootHost(home)
+	s.bootHost(s.nameOf(home))
 	f := defaultFacts()
 	f.Nix = true
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: home, BootId: "b", Epoch: d.Node(home).Host.Epoch, Facts: f}}})
-	d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: second, Epoch: d.Node(second).Host.Epoch, Term: d.term}}})
-	if got := d.VM("web").GetPlacement().GetNodeId(); got != home {
+	s.reportFrom(s.nameOf(home), &logv1.HostReportOp{Facts: f})
+	s.apply(&logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: second, Epoch: s.Node(second).Host.Epoch, Term: s.term})
+	if got := s.VM("web").GetPlacement().GetNodeId(); got != home {
 		t.Errorf("placed on node %d, and node %d has the runner", got, home)
 	}
 }
 
 func TestUpdateAndRollback(t *testing.T) {
-	d := newNixCluster(t)
-	d.must(t, pinsCmd(lock1))
-	vm := d.reportBuilt(d.must(t, createCmd("web", inlineSpec("{ a = 1; }", 500))), "/nix/store/a")
-	d.must(t, pinsCmd(lock2))
+	s := nixScene(t)
+	s.accept(pinsCmd(lock1))
+	vm := s.reportBuilt(s.accept(createCmd("web", inlineSpec("{ a = 1; }", 500))).GetVm(), "/nix/store/a")
+	s.accept(pinsCmd(lock2))
 	if vm.Pins.Lock.Digest != lock1 {
 		t.Fatal("new pins changed a VM that is there")
 	}
@@ -135,157 +118,156 @@ func TestUpdateAndRollback(t *testing.T) {
 	// An update that does not affect the build keeps the runner and the pins.
 	labelled := vmspec.AsRequest(clone(vm.Spec))
 	labelled.Labels = map[string]string{"a": "b"}
-	vm = d.must(t, updateCmd("web", labelled))
+	vm = s.accept(updateCmd("web", labelled)).GetVm()
 	if vm.SpecGeneration != 2 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Pins.Lock.Digest != lock1 {
 		t.Fatal(vm)
 	}
 
-	vm = d.must(t, updateCmd("web", inlineSpec("{ a = 2; }", 1000)))
-	node := d.Node(vm.Placement.NodeId)
+	vm = s.accept(updateCmd("web", inlineSpec("{ a = 2; }", 1000))).GetVm()
+	node := s.Node(vm.Placement.NodeId)
 	if vm.SpecGeneration != 3 || vm.Runner != nil || vm.Pins.Lock.Digest != lock2 || node.Host.Allocated.MemoryMib != 1000 {
 		t.Fatal(vm, node)
 	}
-	_, list := d.Assignments(node.Id, 0)
+	_, list := s.Assignments(node.Id, 0)
 	if f := list[0].Fallback; f.GetSpecGeneration() != 2 || f.Runner.GetStorePath() != "/nix/store/a" {
 		t.Fatal("there is nothing to fall back on", list[0])
 	}
-	if d.referenceCount(lock1) != 2 || d.referenceCount(lock2) != 2 { // lock1: two old generations; lock2: the current spec and the pins
-		t.Fatal(d.referenceCount(lock1), d.referenceCount(lock2))
+	if s.referenceCount(lock1) != 2 || s.referenceCount(lock2) != 2 { // lock1: two old generations; lock2: the current spec and the pins
+		t.Fatal(s.referenceCount(lock1), s.referenceCount(lock2))
 	}
-	d.reportBuilt(vm, "/nix/store/b")
+	s.reportBuilt(vm, "/nix/store/b")
 
 	// After a rollback to a smaller spec, the larger reservation stays until that spec runs.
-	vm = d.must(t, rollbackCmd("web", 0))
-	node = d.Node(vm.Placement.NodeId)
+	vm = s.accept(rollbackCmd("web", 0)).GetVm()
+	node = s.Node(vm.Placement.NodeId)
 	if vm.SpecGeneration != 4 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Spec.Labels["a"] != "b" || node.Host.Allocated.MemoryMib != 1000 {
 		t.Fatal(vm, node)
 	}
-	vm = d.reportBuilt(vm, "/nix/store/a")
-	if m := d.Node(vm.Placement.NodeId).Host.Allocated.MemoryMib; m != 500 || vm.Placement.MemoryMib != 500 {
+	vm = s.reportBuilt(vm, "/nix/store/a")
+	if m := s.Node(vm.Placement.NodeId).Host.Allocated.MemoryMib; m != 500 || vm.Placement.MemoryMib != 500 {
 		t.Fatal("the memory of the spec before is still held:", m)
 	}
-	if h := d.History("web"); len(h) != 2 || h[0].SpecGeneration != 1 || h[1].SpecGeneration != 3 {
+	if h := s.History("web"); len(h) != 2 || h[0].SpecGeneration != 1 || h[1].SpecGeneration != 3 {
 		t.Fatal(h)
 	}
-	d.mustRefuse(t, rollbackCmd("web", 2), "spec generation 2 of the VM web does not exist")
+	s.refuseWith(rollbackCmd("web", 2), "spec generation 2 of the VM web does not exist")
 
 	for range 9 {
-		vm = d.must(t, rollbackCmd("web", 0))
+		vm = s.accept(rollbackCmd("web", 0)).GetVm()
 	}
 	for i := range 9 {
-		vm = d.must(t, updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500)))
+		vm = s.accept(updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500))).GetVm()
 	}
-	if h := d.History("web"); len(h) != record.CurrentLimits().Generations+1 { // and the one that runs
+	if h := s.History("web"); len(h) != record.CurrentLimits().Generations+1 { // and the one that runs
 		t.Fatal(len(h))
 	}
-	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-	o := observationOf(d.VM("web"), 0)
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	o := observationOf(s.VM("web"), 0)
 	o.Removed = true
-	d.sendReport(vm.Placement.NodeId, o)
-	if d.VM("web") != nil || len(d.History("web")) != 0 || d.referenceCount(lock1) != 0 || d.referenceCount(lock2) != 1 {
-		t.Fatal("a deleted VM left something", d.referenceCount(lock1), d.referenceCount(lock2))
+	s.sendReport(vm.Placement.Node, o)
+	if s.VM("web") != nil || len(s.History("web")) != 0 || s.referenceCount(lock1) != 0 || s.referenceCount(lock2) != 1 {
+		t.Fatal("a deleted VM left something", s.referenceCount(lock1), s.referenceCount(lock2))
 	}
 }
 
 func TestInvalidUpdateChangesNothing(t *testing.T) {
-	d := newNixCluster(t)
-	d.mustRefuse(t, updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
+	s := nixScene(t)
+	s.refuseWith(updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
 	spec := inlineSpec("{ }", 500)
 	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 100}}}}
-	d.must(t, createCmd("web", spec))
-	before := proto.Clone(d.VM("web"))
+	s.accept(createCmd("web", spec))
+	before := proto.Clone(s.VM("web"))
 	larger := clone(spec)
 	larger.GetNixos().Volumes[0].GetRoot().SizeMib = 200
-	d.mustRefuse(t, updateCmd("web", larger), "can't be changed")
-	d.mustRefuse(t, updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
-	d.mustRefuse(t, updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
-	d.mustRefuse(t, rollbackCmd("web", 0), "has no earlier spec")
-	d.mustRefuse(t, pinsCmd(strings.Repeat("3", 64)), "does not have the file")
-	if !proto.Equal(before, d.VM("web")) {
+	s.refuseWith(updateCmd("web", larger), "can't be changed")
+	s.refuseWith(updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
+	s.refuseWith(updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
+	s.refuseWith(rollbackCmd("web", 0), "has no earlier spec")
+	s.refuseWith(pinsCmd(strings.Repeat("3", 64)), "does not have the file")
+	if !proto.Equal(before, s.VM("web")) {
 		t.Fatal("a refusal changed the VM")
 	}
-	d.must(t, createOp("p", 100, 1))
-	d.mustRefuse(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "p"}}}, "is not built by Nix")
+	s.accept(createOp("p", 100, 1))
+	s.refuseWith(&logv1.BuildVMOp{Name: "p"}, "is not built by Nix")
 }
 
 func TestPrebuildPreparesOtherHosts(t *testing.T) {
-	d := newNixCluster(t)
+	s := nixScene(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 5
-	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
+	vm := s.reportBuilt(s.accept(createCmd("web", spec)).GetVm(), "/nix/store/a")
 	if len(vm.PreparedNodes) != 2 {
 		t.Fatal("two other hosts could hold it ready", vm.PreparedNodes)
 	}
 	for _, id := range vm.PreparedNodes {
-		p := d.Preparations(id)
-		if len(p) != 1 || p[0].Uid != vm.Uid || len(p[0].Addresses) == 0 || d.Node(id).Host.PrepareRevision == 0 {
+		p := s.Preparations(id)
+		if len(p) != 1 || p[0].Uid != vm.Uid || len(p[0].Addresses) == 0 || s.Node(id).Host.PrepareRevision == 0 {
 			t.Fatal(p)
 		}
 		held := []*logv1.Prepared{{Uid: vm.Uid, StorePath: "/nix/store/a"}}
-		if len(d.Unrecorded(id, held)) != 1 {
+		if len(s.Unrecorded(id, held)) != 1 {
 			t.Fatal("it is news")
 		}
-		n := d.Node(id)
-		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Prepared: held}}})
-		if len(d.Unrecorded(id, held)) != 0 {
+		s.reportFrom(s.nameOf(id), &logv1.HostReportOp{Prepared: held})
+		if len(s.Unrecorded(id, held)) != 0 {
 			t.Fatal("it was recorded")
 		}
 	}
-	if len(d.VM("web").Runner.Nodes) != 3 {
-		t.Fatal(d.VM("web").Runner)
+	if len(s.VM("web").Runner.Nodes) != 3 {
+		t.Fatal(s.VM("web").Runner)
 	}
 	none := uint32(0)
 	ready := vm.PreparedNodes
-	vm = d.must(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "web", Prebuild: &none}}})
-	if len(vm.PreparedNodes) != 0 || len(d.Preparations(ready[0])) != 0 || d.Node(ready[0]).Host.PrepareRevision != d.Revision() {
+	vm = s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: &none}).GetVm()
+	if len(vm.PreparedNodes) != 0 || len(s.Preparations(ready[0])) != 0 || s.Node(ready[0]).Host.PrepareRevision != s.Revision() {
 		t.Fatal("they still hold it", vm)
 	}
 	// A refresh builds again with the current pins.
-	vm = d.must(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "web", Refresh: true}}})
+	vm = s.accept(&logv1.BuildVMOp{Name: "web", Refresh: true}).GetVm()
 	if !vm.Fresh || vm.Runner != nil || vm.SpecGeneration != 2 {
 		t.Fatal(vm)
 	}
-	if vm = d.reportBuilt(vm, "/nix/store/b"); vm.Fresh {
+	if vm = s.reportBuilt(vm, "/nix/store/b"); vm.Fresh {
 		t.Fatal("it would be built again on the next host")
 	}
 }
 
 // Updating a stopped, unplaced VM releases its prebuilt runners immediately, not at the next build.
 func TestUpdateReleasesPrebuiltRunners(t *testing.T) {
-	d := newNixCluster(t)
+	s := nixScene(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 1
-	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
+	vm := s.reportBuilt(s.accept(createCmd("web", spec)).GetVm(), "/nix/store/a")
 	ready := vm.PreparedNodes[0]
-	d.must(t, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
-	d.fenceHost(vm.Placement.NodeId, false)
-	if vm = d.VM("web"); vm.Placement != nil || len(d.Preparations(ready)) != 1 {
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.fence(vm.Placement.Node, epochFenced)
+	if vm = s.VM("web"); vm.Placement != nil || len(s.Preparations(ready)) != 1 {
 		t.Fatal("it should have no host, and be held ready", vm)
 	}
 	next := inlineSpec("{ x = 1; }", 100)
 	next.Prebuild = 1
-	d.must(t, updateCmd("web", next))
-	if len(d.Preparations(ready)) != 0 || d.Node(ready).Host.PrepareRevision != d.Revision() {
-		t.Fatal("the host is not told that its list is another", d.Preparations(ready))
+	s.accept(updateCmd("web", next))
+	if len(s.Preparations(ready)) != 0 || s.Node(ready).Host.PrepareRevision != s.Revision() {
+		t.Fatal("the host is not told that its list is another", s.Preparations(ready))
 	}
 }
 
 // Two clients update the same generation. The second is refused, and overwrites nothing.
 func TestStaleUpdateIsRefused(t *testing.T) {
-	d := newNixCluster(t)
-	vm := d.must(t, createCmd("web", inlineSpec("{ }", 100)))
+	s := nixScene(t)
+	vm := s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm()
 	change := func(memory uint64, uid string, generation uint32) *logv1.Command {
 		cmd := updateCmd("web", inlineSpec("{ }", memory))
 		cmd.GetUpdateVm().Uid, cmd.GetUpdateVm().SpecGeneration = uid, generation
 		return cmd
 	}
-	d.must(t, change(200, vm.Uid, vm.SpecGeneration))
-	d.mustRefuse(t, change(300, vm.Uid, vm.SpecGeneration), "has spec generation 2 now")
-	d.mustRefuse(t, change(300, "1-999", 0), "was deleted and created again")
-	if m := d.VM("web").Spec.MemoryMib; m != 200 {
+	s.accept(change(200, vm.Uid, vm.SpecGeneration))
+	s.refuseWith(change(300, vm.Uid, vm.SpecGeneration), "has spec generation 2 now")
+	s.refuseWith(change(300, "1-999", 0), "was deleted and created again")
+	if m := s.VM("web").Spec.MemoryMib; m != 200 {
 		t.Fatal("it was overwritten:", m)
 	}
-	d.must(t, change(300, vm.Uid, 2))
+	s.accept(change(300, vm.Uid, 2))
 }
 
 func TestUpdateCanLimitADisk(t *testing.T) {
@@ -298,7 +280,7 @@ func TestUpdateCanLimitADisk(t *testing.T) {
 }
 
 func TestUpdateRefusals(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	refuseAll := func(code logv1.ErrorCode, reason *text.Template, args ...any) {
 		t.Helper()
 		for _, op := range []proto.Message{updateCmd("web", imageSpec()), &logv1.UpdateVMOp{Name: "web", Merge: true}, rollbackCmd("web", 0), &logv1.BuildVMOp{Name: "web"}} {
@@ -320,13 +302,13 @@ func TestUpdateRefusals(t *testing.T) {
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMSpecChanged, "web", 2, 5)
 	s.refuse(rollbackCmd("web", 5), codeNotFound, text.GenerationNotFound, "web", 5)
 
-	s.reportRunning("web")
+	s.observe("web")
 	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
 	refuseAll(codePrecondition, text.BusyMoving, "web", record.DescribeMigration(vm), "changed")
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
 	s.accept(updateCmd("web", imageSpec()))
-	s.removedFrom(s.VM("web"))
+	s.observeOther("web", asRemoved)
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
 	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.WaitWhileLeaving, "web", "ant")
 	s.accept(updateCmd("web", imageSpec(defaultInterface())))
@@ -339,7 +321,7 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 		asked  bool
 		policy logv1.OnUpdate
 	}{{}, {asked: true}, {policy: logv1.OnUpdate_ON_UPDATE_RESTART}} {
-		s := newSite(t)
+		s := equippedScene(t)
 		newPins := func(digit string) *logv1.Pins {
 			s.accept(pinsCmd(s.addFile(digit).Digest))
 			return s.Meta().Pins
@@ -379,7 +361,7 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 }
 
 func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	vm := s.runVM("web", imageSpec(defaultInterface()))
 	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(defaultInterface()), Restart: true}).GetVm(), vm)
 	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: vm.Spec, ValidateOnly: true}))
@@ -396,7 +378,7 @@ func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
 
 func TestUpdatePlacesOnlyAVMThatShouldRun(t *testing.T) {
 	for _, run := range []bool{true, false} {
-		s := newSite(t)
+		s := equippedScene(t)
 		s.accept(createCmd("web", onHost("cat", imageSpec())))
 		s.accept(&logv1.PowerOp{Name: "web", Run: run})
 		s.accept(updateCmd("web", imageSpec()))
@@ -406,7 +388,7 @@ func TestUpdatePlacesOnlyAVMThatShouldRun(t *testing.T) {
 }
 
 func TestUpdateMayUseTheWholeHost(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
 	sized := func(vcpus uint32, memory, disk uint64) *logv1.VMSpec {
 		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: disk})
@@ -418,7 +400,7 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	s.addVolume("data", 1, "")
 	// These states prevent only new placements.
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
-	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	s.suspect("ant", true)
 	const vcpus, memory, disk = 8 - 1, 8192 - 64, 50000 - 53
 	withVolume := sized(vcpus, memory, disk)
 	withVolume.Volumes = specWithVolumes("data").Volumes
@@ -426,39 +408,40 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 		wantFields(t, s.ignore(updateCmd("web", spec)).Error, fields{"Reason": text.UpdateDoesNotFit.Name, "Args.0": "ant", "Args.1": "web"})
 	}
 	wantFields(t, s.accept(updateCmd("web", sized(vcpus, memory, disk))).GetVm().Placement, fields{"Vcpus": vcpus, "MemoryMib": memory, "DiskMib": disk})
-	s.fenceHost(s.ant, false)
+	s.fence("ant", epochFenced)
 	s.accept(updateCmd("web", sized(2, memory, disk)))
 }
 
 func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	large := flakeSpec(&logv1.MicrovmConfig{DiskMib: 70, Ports: []*logv1.PortForward{{HostPort: 90, GuestPort: 22}}})
 	small := flakeSpec(&logv1.MicrovmConfig{DiskMib: 40, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 22}}})
 	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryMib = 3, 500
-	s.runVM("web", large)
+	s.addVM("web", large)
+	s.observe("web", withoutBuild)
 	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
-	s.reportRunning("web")
+	s.observe("web", withoutBuild)
 	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": record.HostPorts(small)})
 }
 
 func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
 	s.accept(createCmd("app", spec))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DiskOvercommitMilli: 1000}})
-	s.reportRunning("app")
+	s.observe("app")
 	wantValues(t, []uint64{s.VM("app").Placement.DiskMib, s.runVM("next", spec).Placement.DiskMib}, 3+200, 3+2000)
 }
 
 func TestUpdateChangesTheLease(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 77_000}})
 	wantEqual(t, s.wantAssigned("web").LeaseMs, 77_000)
 }
 
 func TestUpdateLetsADrainContinue(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", onHost("ant", imageSpec()))
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.accept(updateCmd("web", imageSpec()))
@@ -477,7 +460,7 @@ func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
 }
 
 func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	disk := func(name string, mib uint64) *logv1.Disk { return &logv1.Disk{Name: name, SizeMib: mib} }
 	s.runVM("web", specWithDisks(disk("a", 20), disk("b", 30)))
 	for _, b := range []*logv1.Disk{disk("c", 30), {Name: "b", SizeMib: 30, Source: aKernel}} {
@@ -494,19 +477,20 @@ func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
 
 	nixos := func(volumes string) *logv1.VMSpec { return specOf(t, `{"nixos":{"volumes":[`+volumes+`]}}`) }
 	const root, data = `{"root":{"sizeMib":100}}`, `{"data":{"path":"data.img","mountPoint":"/data","sizeMib":%d}}`
-	s.runVM("db", nixos(root))
+	s.addVM("db", nixos(root))
+	s.observe("db", withoutBuild)
 	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70))))
 	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 70))))
 	s.refuseField(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71))), codeInvalid, "spec.nixos.volumes[1]", text.NixVolumeChanged, "data.img", 70)
 }
 
 func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.reportBuilt(s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm(), "/nix/store/a")
 	s.refuseInvalid(&logv1.BuildVMOp{Name: "web", Prebuild: proto.Uint32(1 << 20)}, "spec.prebuild")
 	for _, prebuild := range []*uint32{proto.Uint32(2), nil} {
 		s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: prebuild})
-		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
+		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.id("bee")}})
 	}
 	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
 
@@ -517,7 +501,7 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 }
 
 func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	wantFallback := func(vm *logv1.VM, generation uint32) {
 		t.Helper()
 		wantEqual(t, s.fallbackGeneration(vm).GetSpecGeneration(), generation)
@@ -529,28 +513,28 @@ func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {
 	wantFallback(resize(100), 0) // the runner stays
 	wantFallback(resize(200), 2)
 	wantFallback(resize(300), 2)
-	s.reportRunning("web")
+	s.observe("web", withoutBuild)
 	wantFallback(s.VM("web"), 0)
-	s.fenceBoth(s.ant)
+	s.fence("ant", epochFenced, epochFencedLong)
 	wantFallback(s.VM("web"), 2)
 }
 
 // The written spec of a container has neither disks nor files, and other specs omit sizes.
 func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
-	s := newContainerSite(t)
+	s := containerScene(t)
 	layer := func(mib uint64) *logv1.VMSpec {
 		return containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: mib})
 	}
 	first := s.runVM("app", layer(200)).Spec
 	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
 	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
-	s.setFreeDisk(s.ant, 10)
+	s.setFreeDisk("ant", 10)
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
 	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
 		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.WritableLayerDisk, 300, 200)
 	}
-	s.reportRunning("app")
+	s.observe("app")
 	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 640})
 }
 
@@ -573,7 +557,7 @@ func TestHistoryKeepsTheRunningSpec(t *testing.T) {
 		update(2 + i)
 	}
 	wantHistory(1, 4, 5, 6, 7, 8)
-	s.reportRunning("web")
+	s.observe("web")
 	update(9)
 	wantHistory(5, 6, 7, 8, 9)
 }

@@ -22,27 +22,27 @@ func loginCmd(key, token string) *logv1.Command {
 }
 
 func TestLocalUsersOfTheFounderAreAdmins(t *testing.T) {
-	f := newFixture(t)
-	wantList(t, f.Users(), &logv1.User{Name: "local/server", NodeId: FirstID, Role: roleAdmin, CreateTime: f.Node(FirstID).CreateTime})
+	s := newScene(t)
+	wantList(t, s.Users(), &logv1.User{Name: "local/server", NodeId: FirstID, Role: roleAdmin, CreateTime: s.Node(FirstID).CreateTime})
 }
 
 func TestLoginSpendsItsInvitation(t *testing.T) {
-	f := newFixture(t)
-	nodeKey := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key
+	s := newScene(t)
+	nodeKey := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key
 	op := tokenOp(userToken, "ann")
 	op.Role = roleAdmin
-	f.accept(op)
-	f.refuse(&logv1.LoginOp{}, unauthenticated, text.TokenInvalid)
-	f.refuse(loginCmd(nodeKey, op.Hash), codeExists, text.KeyInUse)
-	u := f.accept(loginCmd("key", op.Hash)).GetUser()
-	wantProto(t, u, &logv1.User{Name: "ann", Role: roleAdmin, Key: "key", CreateTime: f.wallTime()})
-	f.wantEvents(event{"UserLoggedIn", "", "", text.UserHasRole.With("ann", "admin")})
-	wantProto(t, f.ignore(loginCmd("key", op.Hash)).GetUser(), u)
-	f.refuse(loginCmd("other", op.Hash), unauthenticated, text.TokenInvalid)
+	s.accept(op)
+	s.refuse(&logv1.LoginOp{}, unauthenticated, text.TokenInvalid)
+	s.refuse(loginCmd(nodeKey, op.Hash), codeExists, text.KeyInUse)
+	u := s.accept(loginCmd("key", op.Hash)).GetUser()
+	wantProto(t, u, &logv1.User{Name: "ann", Role: roleAdmin, Key: "key", CreateTime: s.wallTime()})
+	s.wantEvents(event{"UserLoggedIn", "", "", text.UserHasRole.With("ann", "admin")})
+	wantProto(t, s.ignore(loginCmd("key", op.Hash)).GetUser(), u)
+	s.refuse(loginCmd("other", op.Hash), unauthenticated, text.TokenInvalid)
 }
 
 func TestRoleIsSetForUsersAndLocalCallers(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	key := s.newUser("ant", roleViewer).Key // a namesake of the host
 	for _, role := range []logv1.Role{roleNone - 1, roleAdmin + 1} {
 		s.refuseField(&logv1.SetRoleOp{Name: "ant", Role: role}, codeInvalid, "role", text.RoleInvalid)
@@ -54,10 +54,11 @@ func TestRoleIsSetForUsersAndLocalCallers(t *testing.T) {
 	others := s.Users()
 	for _, name := range []string{"local/ant", "local/ant/4294967295"} {
 		s.accept(&logv1.SetRoleOp{Name: name, Role: roleEditor})
-		wantProto(t, s.User(name), &logv1.User{Name: name, NodeId: s.ant, Role: roleEditor, CreateTime: s.wallTime()})
+		wantProto(t, s.User(name), &logv1.User{Name: name, NodeId: s.id("ant"), Role: roleEditor, CreateTime: s.wallTime()})
 		s.wantEvents(event{"UserChanged", "", "", text.UserHasRole.With(name, "editor")})
 	}
-	s.loseHost(s.ant)
+	s.fence("ant", epochFenced, epochFencedLong)
+	s.loseHost("ant")
 	wantList(t, s.Users(), others...)
 
 	wantProto(t, s.accept(&logv1.DeleteUserOp{Name: "ant"}).GetUser(), others[0])
@@ -75,16 +76,16 @@ func TestUserWhoIsNoLongerAdminLosesTokens(t *testing.T) {
 		{&logv1.DeleteUserOp{Name: "node"}, []int{0, 1}},
 		{&logv1.DeleteUserOp{Name: "local/server"}, []int{3}},
 	} {
-		f := newFixture(t)
-		f.newUser("node", roleAdmin) // the name is a prefix of the principals of nodes
+		s := newScene(t)
+		s.newUser("node", roleAdmin) // the name is a prefix of the principals of nodes
 		tokens := []*logv1.Token{
-			f.addToken("node", apiToken, "own"), f.addToken("bob", userToken, "node"), f.addToken("node/server", apiToken, "node"),
-			f.addToken("local/server/0", userToken, "cy"), f.addToken("local/server2/0", userToken, "di"),
+			s.addToken("node", apiToken, "own"), s.addToken("bob", userToken, "node"), s.addToken("node/server", apiToken, "node"),
+			s.addToken("local/server/0", userToken, "cy"), s.addToken("local/server2/0", userToken, "di"),
 		}
-		f.accept(c.op)
+		s.accept(c.op)
 		var revoked []int
 		for i, token := range tokens {
-			if f.token(token.Hash) == nil {
+			if s.token(token.Hash) == nil {
 				revoked = append(revoked, i)
 			}
 		}
@@ -93,12 +94,12 @@ func TestUserWhoIsNoLongerAdminLosesTokens(t *testing.T) {
 }
 
 func TestUsersAreLimited(t *testing.T) {
-	f := newFixture(t)
-	f.known.tampered = true
+	s := newScene(t)
+	s.known.tampered = true
 	for i := range maxUsers - 2 {
-		f.lastTx().putRecord(fmt.Sprint(userPrefix, i), &logv1.User{})
+		s.lastTx().putRecord(fmt.Sprint(userPrefix, i), &logv1.User{})
 	}
-	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleViewer})
-	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleEditor})
-	f.refuse(loginCmd("key", f.addToken("bob", userToken, "ann").Hash), codeExhausted, text.TooManyUsers, maxUsers)
+	s.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleViewer})
+	s.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleEditor})
+	s.refuse(loginCmd("key", s.addToken("bob", userToken, "ann").Hash), codeExhausted, text.TooManyUsers, maxUsers)
 }

@@ -13,7 +13,7 @@ import (
 
 func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
 	const running, unreachable = logv1.Phase_PHASE_RUNNING, logv1.Phase_PHASE_UNREACHABLE
-	s := newSite(t)
+	s := equippedScene(t)
 	vm := s.runVM("web", snapshotSpec())
 	wantShown := func(phase logv1.Phase, want *logv1.VMStatus) {
 		t.Helper()
@@ -23,41 +23,41 @@ func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
 		wantProto(t, stored.Status, &logv1.VMStatus{Phase: phase})
 	}
 	wantShown(running, nil)
-	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: vm.Placement.Epoch, Suspect: true})
-	since := " " + text.SinceTime.With(s.Node(s.ant).Host.SilentSince.AsTime().Format(time.DateTime)+" UTC")
+	s.apply(&logv1.SuspectOp{NodeId: s.id("ant"), Epoch: vm.Placement.Epoch, Suspect: true})
+	since := " " + text.SinceTime.With(s.node("ant").Host.SilentSince.AsTime().Format(time.DateTime)+" UTC")
 	wantShown(running, &logv1.VMStatus{Phase: unreachable, Reason: "HostSilent", Message: fmt.Sprintf("the host ant has not responded%s; the last known state was running", since)})
 	for _, phase := range []logv1.Phase{logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, unreachable} {
 		wantShown(phase, nil)
 	}
-	s.fenceHost(s.ant, false)
-	s.bootAs(s.ant, "second", "other")
-	wantShown(unreachable, &logv1.VMStatus{Phase: unreachable, Reason: "HostRefused", Message: "the host ant responds, but gets no lease: " + s.Refused(s.Node(s.ant))})
+	s.fence("ant", epochFenced)
+	s.bootAs("ant", "second", "other")
+	wantShown(unreachable, &logv1.VMStatus{Phase: unreachable, Reason: "HostRefused", Message: "the host ant responds, but gets no lease: " + s.Refused(s.node("ant"))})
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	wantShown(logv1.Phase_PHASE_DELETING, &logv1.VMStatus{Phase: logv1.Phase_PHASE_DELETING, Message: text.DeletionWaitsForHost.With("ant")})
 }
 
 func TestOneReturnsVMWithHostAndHistory(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	vm := s.accept(updateCmd("web", snapshotSpec())).GetVm()
-	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: vm.Placement.Epoch, Suspect: true})
+	s.apply(&logv1.SuspectOp{NodeId: s.id("ant"), Epoch: vm.Placement.Epoch, Suspect: true})
 	one := s.One("web")
 	wantProto(t, one.VM, s.Shown(vm))
-	wantProto(t, one.Node, s.Node(s.ant))
+	wantProto(t, one.Node, s.node("ant"))
 	wantList(t, one.History, s.History("web")[0])
 	wantEqual(t, reflect.DeepEqual(s.One("none"), &One{Revision: s.index}), true)
 }
 
 func TestVMsAreListedByNameAndByHost(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	web2, web, db := s.runVM("web2", onHost("ant", imageSpec())), s.runVM("web", onHost("ant", imageSpec())), s.runVM("db", onHost("bee", imageSpec()))
 	for after, want := range map[string][]*logv1.VM{"": {db, web, web2}, "w": {web, web2}, "web": {web2}, "web2": nil} {
 		wantList(t, listOf(func(f func(*logv1.VM) bool) { s.VMs(after, f) }), want...)
 	}
-	wantList(t, listOf(func(f func(*logv1.VM) bool) { s.Placed(s.ant, f) }), web2, web)
+	wantList(t, listOf(func(f func(*logv1.VM) bool) { s.Placed(s.id("ant"), f) }), web2, web)
 	own := web.Placement.Incarnation
 	wantValues(t, []bool{
-		s.PlacedAs(s.ant, web.Uid, own), s.PlacedAs(s.bee, web.Uid, own), s.PlacedAs(s.ant, web2.Uid, own), s.PlacedAs(s.ant, "3-4", own),
+		s.PlacedAs(s.id("ant"), web.Uid, own), s.PlacedAs(s.id("bee"), web.Uid, own), s.PlacedAs(s.id("ant"), web2.Uid, own), s.PlacedAs(s.id("ant"), "3-4", own),
 	}, true, false, false, false)
 }
 

@@ -16,7 +16,7 @@ const (
 )
 
 // votingScene returns a cluster in which "server" and the named nodes vote.
-func votingScene(t *testing.T, names ...string) scene {
+func votingScene(t *testing.T, names ...string) *scene {
 	s := newScene(t)
 	for _, name := range names {
 		s.joinAs(name, roleServer)
@@ -25,28 +25,28 @@ func votingScene(t *testing.T, names ...string) scene {
 	return s
 }
 
-func (s scene) joinAs(name string, role logv1.NodeRole) {
+func (s *scene) joinAs(name string, role logv1.NodeRole) {
 	s.t.Helper()
 	s.accept(sentBy(s.invitation(role), nodeOp(name, true, true)))
 }
 
-func (s scene) markAbsent(name string, absent bool) {
+func (s *scene) markAbsent(name string, absent bool) {
 	s.apply(&logv1.AbsenceOp{NodeId: s.id(name), Absent: absent})
 }
 
 // changeVotes makes the next change of a leader that reaches all servers that are not absent, some time after the
 // last entry. The result is false if no change is due.
-func (s scene) changeVotes(afterMs uint64) bool {
+func (s *scene) changeVotes(afterMs uint64) bool {
 	responds := func(id uint64) bool { return s.Node(id).Absence == nil }
 	now := s.Meta().LoggedTime + afterMs*1e6
-	id, to := s.State.Voting().Next(member.Leader{
+	id, to := s.Voting().Next(member.Leader{
 		ID: s.Meta().Voters[0], Now: now, HasCaughtUp: responds,
 		HasQuorumWithout: func(_, _ uint64) bool { return true }, IsSilent: func(id uint64) bool { return !responds(id) },
 	})
 	if id == 0 {
 		return false
 	}
-	wantEqual(s.t, s.State.Voting().Allows(id, to, now), true)
+	wantEqual(s.t, s.Voting().Allows(id, to, now), true)
 	lists := map[member.Place][]uint64{}
 	for place, list := range map[member.Place][]uint64{member.Voter: s.Meta().Voters, member.Learner: s.Meta().Learners} {
 		lists[place] = slices.DeleteFunc(slices.Clone(list), func(other uint64) bool { return other == id })
@@ -58,7 +58,7 @@ func (s scene) changeVotes(afterMs uint64) bool {
 }
 
 // wantVoters makes all changes that are due, and compares the voters.
-func (s scene) wantVoters(want ...string) {
+func (s *scene) wantVoters(want ...string) {
 	s.t.Helper()
 	for s.changeVotes(0) {
 	}
@@ -71,9 +71,9 @@ func (s scene) wantVoters(want ...string) {
 	}
 }
 
-func (s scene) wantExplained(name, want string) {
+func (s *scene) wantExplained(name, want string) {
 	s.t.Helper()
-	wantEqual(s.t, s.State.Voting().Explain(s.NodeByName(name)), want)
+	wantEqual(s.t, s.Voting().Explain(s.NodeByName(name)), want)
 }
 
 func TestReplacementStandsByUntilTheVoterIsRemoved(t *testing.T) {

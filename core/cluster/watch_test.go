@@ -69,16 +69,16 @@ func equalMessages[M proto.Message](a, b M) bool { return proto.Equal(a, b) }
 // A watcher's copy equals the state, however often it calls Since.
 func TestSinceReproducesState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := newDriver()
-		d.bootHost(FirstID)
+		s := singleNodeScene(t)
+		s.bootHost("n1")
 		often, seldom := newWatcher(), newWatcher()
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			d.randomStep(t)
+			s.randomStep(t)
 			for _, w := range []*watcher{often, seldom} {
 				if w == seldom && rapid.IntRange(0, 7).Draw(t, "seldom") != 0 {
 					continue
 				}
-				if err := w.catchUp(d.State); err != nil {
+				if err := w.catchUp(s.State); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -88,46 +88,46 @@ func TestSinceReproducesState(t *testing.T) {
 
 // Since fails instead of skipping changes that are no longer retained.
 func TestSinceReportsGaps(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
+	s := singleNodeScene(t)
+	s.bootHost("n1")
 	w := newWatcher()
-	if err := w.catchUp(d.State); err != nil {
+	if err := w.catchUp(s.State); err != nil {
 		t.Fatal(err)
 	}
-	create := func(name string) { d.sendRequest(createOp(name, 64, 1)) }
+	create := func(name string) { s.request(createOp(name, 64, 1)) }
 	remove := func(name string) {
-		vm := d.VM(name)
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
+		vm := s.VM(name)
+		s.request(&logv1.DeleteVMOp{Name: name})
 		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-		o.Removed, o.AssignmentRevision = true, d.VM(name).AssignmentRevision
-		d.sendReport(FirstID, o)
+		o.Removed, o.AssignmentRevision = true, s.VM(name).AssignmentRevision
+		s.sendReport("n1", o)
 	}
 	create("a")
 	remove("a")
-	if d.VM("a") != nil {
+	if s.VM("a") != nil {
 		t.Fatal("it is still there")
 	}
-	if n, ok := d.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
+	if n, ok := s.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
 		t.Fatal(n, ok)
 	}
-	d.retention.Removals, d.retention.EventBytes, d.retention.EventAge = 100, 2000, 1<<62
-	for range d.retention.Removals {
+	s.retention.Removals, s.retention.EventBytes, s.retention.EventAge = 100, 2000, 1<<62
+	for range s.retention.Removals {
 		create("b")
 		remove("b")
 	}
-	if d.tombstoneCount != d.retention.Removals {
-		t.Fatalf("%d removals are kept", d.tombstoneCount)
+	if s.tombstoneCount != s.retention.Removals {
+		t.Fatalf("%d removals are kept", s.tombstoneCount)
 	}
-	if _, ok := d.Since(w.revision, false); ok {
+	if _, ok := s.Since(w.revision, false); ok {
 		t.Fatal("a removal was forgotten, and nobody says so")
 	}
-	if _, ok := d.Since(d.meta.RemovedFloor, false); !ok {
+	if _, ok := s.Since(s.meta.RemovedFloor, false); !ok {
 		t.Fatal("all since then is known")
 	}
-	if _, ok := d.Since(d.meta.RemovedFloor, true); ok {
+	if _, ok := s.Since(s.meta.RemovedFloor, true); ok {
 		t.Fatal("events were forgotten, and nobody says so")
 	}
-	if n, ok := d.Since(0, true); !ok || len(n.Events) == 0 || d.eventBytes > d.retention.EventBytes || len(n.Removed) != 0 {
+	if n, ok := s.Since(0, true); !ok || len(n.Events) == 0 || s.eventBytes > s.retention.EventBytes || len(n.Removed) != 0 {
 		t.Fatal("who begins is told all there is", len(n.Events), len(n.Removed), ok)
 	}
 }
@@ -135,40 +135,40 @@ func TestSinceReportsGaps(t *testing.T) {
 // A client that was away while thousands of VMs came and went has missed no event. Events that
 // are older than a week are deleted.
 func TestEventsAreKeptForAWeek(t *testing.T) {
-	d := newDriver()
-	d.bootHost(FirstID)
-	after := d.Revision()
+	s := singleNodeScene(t)
+	s.bootHost("n1")
+	after := s.Revision()
 	const vms = 4300
 	for range vms {
-		vm := d.sendRequest(createOp("a", 64, 1)).GetVm()
-		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
+		vm := s.request(createOp("a", 64, 1)).GetVm()
+		s.request(&logv1.DeleteVMOp{Name: "a"})
 		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-		o.Removed, o.AssignmentRevision = true, d.VM("a").AssignmentRevision
-		d.sendReport(FirstID, o)
+		o.Removed, o.AssignmentRevision = true, s.VM("a").AssignmentRevision
+		s.sendReport("n1", o)
 	}
 	uids := map[string]bool{}
-	news, ok := d.Since(after, true)
+	news, ok := s.Since(after, true)
 	for _, e := range news.Events {
 		uids[e.VmUid] = true
 	}
 	if !ok || len(uids) != vms {
 		t.Errorf("there are events of %d VMs of %d (%t)", len(uids), vms, ok)
 	}
-	d.now += 8 * 24 * 3600 * 1e9
-	d.sendRequest(createOp("b", 64, 1))
-	if _, ok := d.Since(after, true); ok {
+	s.now += 8 * 24 * 3600 * 1e9
+	s.request(createOp("b", 64, 1))
+	if _, ok := s.Since(after, true); ok {
 		t.Error("events are kept for more than a week")
 	}
 }
 
 // A migrating VM appears only once in the news, even if both of its hosts changed.
 func TestSinceListsMigratingVMOnce(t *testing.T) {
-	d, vm := newMigratingCluster(t)
-	after := d.Revision()
+	s, vm := migratingScene(t)
+	after := s.Revision()
 	for _, id := range []uint64{vm.Placement.NodeId, vm.Migration.Other.NodeId} {
-		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: id, Epoch: d.Node(id).Host.Epoch, Suspect: true}}})
+		s.apply(&logv1.SuspectOp{NodeId: id, Epoch: s.Node(id).Host.Epoch, Suspect: true})
 	}
-	n, ok := d.Since(after, false)
+	n, ok := s.Since(after, false)
 	if !ok || len(n.VMs) != 1 || n.VMs[0].Status.Phase != logv1.Phase_PHASE_UNREACHABLE {
 		t.Fatalf("news of %d VMs: %v", len(n.VMs), n.VMs)
 	}
@@ -178,19 +178,19 @@ func TestSinceListsMigratingVMOnce(t *testing.T) {
 // change.
 func BenchmarkWithManyVMs(b *testing.B) {
 	for _, n := range []int{100, 10_000} {
-		d := newDriver()
-		d.bootHost(FirstID)
+		s := singleNodeScene(b)
+		s.bootHost("n1")
 		for i := range n {
-			d.sendRequest(createOp(fmt.Sprintf("vm%06d", i), 64, 1))
+			s.request(createOp(fmt.Sprintf("vm%06d", i), 64, 1))
 		}
 		b.Run(fmt.Sprintf("freeze/vms=%d", n), func(b *testing.B) {
 			for range b.N {
-				d.Freeze()
+				s.Freeze()
 			}
 		})
 		b.Run(fmt.Sprintf("since/vms=%d", n), func(b *testing.B) {
 			for range b.N {
-				if news, ok := d.Since(d.Revision()-1, true); !ok || len(news.VMs) == 0 {
+				if news, ok := s.Since(s.Revision()-1, true); !ok || len(news.VMs) == 0 {
 					b.Fatal(news)
 				}
 			}
@@ -199,7 +199,7 @@ func BenchmarkWithManyVMs(b *testing.B) {
 }
 
 func TestSinceListsEachChangedResourceOnce(t *testing.T) {
-	s := newSiteWithResources(t)
+	s := resourcesScene(t)
 	after := s.index
 	for range 2 {
 		for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
@@ -209,7 +209,7 @@ func TestSinceListsEachChangedResourceOnce(t *testing.T) {
 	volume := s.addVolume("more", 5, "")
 	n, _ := s.Since(after, false)
 	wantList(t, n.VMs, s.VM("web"))
-	wantList(t, n.Nodes, s.Node(s.ant))
+	wantList(t, n.Nodes, s.node("ant"))
 	wantList(t, n.Volumes, s.Volume("data"), volume)
 	wantList(t, n.Networks, s.Network("lan"))
 	wantList(t, n.Snapshots, s.Snapshot("snap"))
@@ -222,9 +222,9 @@ func TestSinceListsEachChangedResourceOnce(t *testing.T) {
 }
 
 func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	web, db := s.runVM("web", onHost("ant", imageSpec())), s.runVM("db", onHost("ant", imageSpec()))
-	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	s.suspect("ant", true)
 	suspected := s.index
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
 	for after, want := range map[uint64][]*logv1.VM{db.Revision - 1: {s.Shown(db), s.Shown(web)}, db.Revision: {s.Shown(web), s.Shown(db)}, suspected: nil} {
@@ -234,12 +234,12 @@ func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
 }
 
 func TestSinceResumesFromItsFloors(t *testing.T) {
-	s := newSite(t)
+	s := equippedScene(t)
 	s.retention.Removals = 2
 	var removed []*logv1.Removed
 	for range 3 {
 		uid := s.addVolume("data", 5, "").Uid
-		s.dropVolumeNamed("data")
+		s.request(&logv1.DeleteVolumeOp{Name: "data"})
 		removed = append(removed, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Name: "data", Uid: uid, Revision: s.index})
 	}
 	resumes := func(after uint64, events bool) bool {

@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Short names for the values that tests compare most.
+const (
+	codeInvalid      = logv1.ErrorCode_ERROR_CODE_INVALID
+	codeNotFound     = logv1.ErrorCode_ERROR_CODE_NOT_FOUND
+	codeExists       = logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS
+	codePrecondition = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	codeConflict     = logv1.ErrorCode_ERROR_CODE_CONFLICT
+	codeExhausted    = logv1.ErrorCode_ERROR_CODE_EXHAUSTED
+
+	vmPending     = logv1.Phase_PHASE_PENDING
+	vmStarting    = logv1.Phase_PHASE_STARTING
+	vmRunning     = logv1.Phase_PHASE_RUNNING
+	vmPaused      = logv1.Phase_PHASE_PAUSED
+	vmStopping    = logv1.Phase_PHASE_STOPPING
+	vmStopped     = logv1.Phase_PHASE_STOPPED
+	vmFailed      = logv1.Phase_PHASE_FAILED
+	vmUnreachable = logv1.Phase_PHASE_UNREACHABLE
+	vmDeleting    = logv1.Phase_PHASE_DELETING
+
+	leaseNone  = logv1.LeaseClass_LEASE_CLASS_NONE
+	leaseLong  = logv1.LeaseClass_LEASE_CLASS_LONG
+	leaseShort = logv1.LeaseClass_LEASE_CLASS_SHORT
+
+	epochActive     = logv1.EpochState_EPOCH_STATE_ACTIVE
+	epochFenced     = logv1.EpochState_EPOCH_STATE_FENCED
+	epochFencedLong = logv1.EpochState_EPOCH_STATE_FENCED_LONG
+	epochOff        = logv1.EpochState_EPOCH_STATE_OFF
+
+	kindQEMU        = logv1.Hypervisor_HYPERVISOR_QEMU
+	kindFirecracker = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+)
+
+// testingT is what tests, benchmarks and the properties of package rapid have in common.
+type testingT interface {
+	Helper()
+	Error(args ...any)
+	Errorf(format string, args ...any)
+	Fatal(args ...any)
+	Fatalf(format string, args ...any)
+}
+
+// fields maps paths in a message, such as "Disks.0.SizeMib", to expected values. Nil stands for an
+// unset message or an empty list. Numbers of different types are equal if they print the same.
+type fields map[string]any
+
+// edited returns a copy of m with other values in some fields.
+func edited[M proto.Message](m M, changes ...fields) M {
+	m = proto.CloneOf(m)
+	for _, change := range changes {
+		for _, path := range slices.Sorted(maps.Keys(change)) {
+			field := reflect.ValueOf(m)
+			for name := range strings.SplitSeq(path, ".") {
+				if i, err := strconv.Atoi(name); err == nil {
+					field = field.Index(i)
+					continue
+				}
+				if field.IsNil() {
+					field.Set(reflect.New(field.Type().Elem()))
+				}
+				field = field.Elem().FieldByName(name)
+			}
+			if field.SetZero(); change[path] != nil {
+				field.Set(reflect.ValueOf(change[path]).Convert(field.Type()))
+			}
+		}
+	}
+	return m
+}
+
+func wantFields(t testingT, m proto.Message, want fields) {
+	t.Helper()
+	for path, value := range want {
+		got := reflect.ValueOf(m)
+		for name := range strings.SplitSeq(path, ".") {
+			if i, err := strconv.Atoi(name); err == nil && i < got.Len() {
+				got = got.Index(i)
+			} else if err != nil && !got.IsNil() {
+				got = got.Elem().FieldByName(name)
+			} else {
+				t.Fatalf("%s is missing in %v", path, m)
+			}
+		}
+		empty := got.IsZero() || got.Kind() == reflect.Slice && got.Len() == 0
+		if value == nil && !empty || value != nil && fmt.Sprint(got) != fmt.Sprint(value) {
+			t.Errorf("%s is %q, want %q", path, fmt.Sprint(got), fmt.Sprint(value))
+		}
+	}
+}
+
+func wantProto(t testingT, got, want proto.Message) {
+	t.Helper()
+	if !proto.Equal(got, want) {
+		t.Errorf("%T:\n got %v\nwant %v", got, got, want)
+	}
+}
+
+func wantEqual[T comparable](t testingT, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("got %#v, want %#v", got, want)
+	}
+}
+
+func wantList[M proto.Message](t testingT, got []M, want ...M) {
+	t.Helper()
+	if !slices.EqualFunc(got, want, equalMessages) {
+		t.Errorf("%T:\n got %v\nwant %v", got, got, want)
+	}
+}
+
+func wantValues[V comparable](t testingT, got []V, want ...V) {
+	t.Helper()
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func wantAccepted(t testingT, r *logv1.Response) {
+	t.Helper()
+	if r.GetError() != nil {
+		t.Fatal(r.GetError())
+	}
+}
+
+func wantRefused(t testingT, r *logv1.Response, words string) {
+	t.Helper()
+	if !strings.Contains(r.GetError().GetMessage(), words) {
+		t.Fatalf("refused with %q, want %q", r.GetError().GetMessage(), words)
+	}
+}
+
+// listOf returns the values of an iterator, and panics if the iterator ignores a request to stop.
+func listOf[V any](seq iter.Seq[V]) []V {
+	for range seq {
+		break
+	}
+	return slices.Collect(seq)
+}

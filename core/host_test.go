@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -109,7 +110,7 @@ func extension(from int64, lengths ...uint32) (a vmm.Action) {
 func assign(uids ...string) (list []*logv1.Assignment) {
 	for _, uid := range uids {
 		list = append(list, &logv1.Assignment{
-			Uid: uid, Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: 150}, Spec: &logv1.VMSpec{}, SpecGeneration: 1,
+			Uid: uid, Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: 150}, Spec: &blixardv1.VMSpec{}, SpecGeneration: 1,
 			Run: true, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: shortMs,
 		})
 	}
@@ -399,7 +400,7 @@ func TestHostPlansEachVMWhenItsTimerIsDue(t *testing.T) {
 	r, list := newRig(t), assign("a", "b")
 	r.startHost(reportOf("a", vmm.Alive), reportOf("b", vmm.Alive)).grant(&logv1.Grant{To: 160, Assignments: assign("a", "b")})
 	for i, a := range list {
-		a.Run, a.Spec.StopGraceMs = false, uint32(700*(i+1))
+		a.Run, a.Spec.StopGrace = false, blixardv1.Milliseconds(uint32(700*(i+1)))
 	}
 	r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).vmActions(), "Stop a", "Stop b")
 	for _, want := range []string{"Kill a", "Kill b"} {

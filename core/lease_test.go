@@ -4,14 +4,15 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 )
 
 func (v *testCluster) createLeased(id uint64, name string, ms uint32) *logv1.VM {
 	v.t.Helper()
-	resp := v.doCommand(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
-		LeaseMs: ms,
-		Source:  &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
+	resp := v.doCommand(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &blixardv1.VMSpec{
+		Lease:  blixardv1.Milliseconds(ms),
+		Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}},
 	}}}})
 	if resp.Error != nil {
 		v.t.Fatal(resp.Error)

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -103,7 +104,7 @@ func (v *testCluster) openNode(id uint64) {
 	w.node = n
 	inv := Observed{Inventory: true, Facts: &logv1.HostFacts{
 		Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
 		HoldsForks:  true,
 	}}
 	for _, r := range w.vms {
@@ -256,9 +257,9 @@ func (v *testCluster) awaitReply(id uint64, r Request) Reply {
 
 func (v *testCluster) createVM(id uint64, name string) *logv1.VM {
 	v.t.Helper()
-	resp := v.doCommand(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
-		Source:     &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
-		OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
+	resp := v.doCommand(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &blixardv1.VMSpec{
+		Source:     &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}},
+		OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
 	}}}})
 	if resp.Error != nil {
 		v.t.Fatal(resp.Error)
@@ -394,11 +395,11 @@ func TestRestartFromDiskKeepsVMs(t *testing.T) {
 
 // The changes of one entry can't be divided, however much larger than a batch they are.
 func TestLargeEntrySurvivesRestart(t *testing.T) {
-	v, nixos := newThreeNodes(t), &logv1.Nixos{}
+	v, nixos := newThreeNodes(t), &blixardv1.Nixos{}
 	for range 4 {
-		nixos.Modules = append(nixos.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", record.CurrentLimits().FlushBytes/4-3)}})
+		nixos.Modules = append(nixos.Modules, &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", record.CurrentLimits().FlushBytes/4-3)}})
 	}
-	op := &logv1.CreateVMOp{Name: "large", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: nixos}}}
+	op := &logv1.CreateVMOp{Name: "large", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: nixos}}}
 	if resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {
 		t.Fatal(resp.Error)
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestRestartedDaemonReportsNewFacts(t *testing.T) {
@@ -12,7 +13,7 @@ func TestRestartedDaemonReportsNewFacts(t *testing.T) {
 	v.openNode(id)
 	f := &logv1.HostFacts{
 		Capacity:    &logv1.Resources{Vcpus: 2, MemoryMib: 2048, DiskMib: 10000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
 	}
 	v.nodes[id].node.host.facts = f // as if its inventory had found this
 	v.runFor(10 * second)

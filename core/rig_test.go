@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The numbers of a rig all differ, so that a value in the wrong field fails a test.
@@ -120,7 +121,7 @@ func (r *rig) addNode(id uint64, state logv1.ServerState) *logv1.Node {
 // addVM adds a VM that was placed on the host at a revision.
 func (r *rig) addVM(name string, revision uint64) *logv1.VM {
 	vm := &logv1.VM{
-		Name: name, Uid: name + "-uid", Run: true, AssignmentRevision: revision, Spec: &logv1.VMSpec{}, Status: &logv1.VMStatus{},
+		Name: name, Uid: name + "-uid", Run: true, AssignmentRevision: revision, Spec: &blixardv1.VMSpec{}, Status: &logv1.VMStatus{},
 		Placement: &logv1.Placement{NodeId: hostID, Epoch: rigEpoch, Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: revision}},
 	}
 	r.records["v/"+name] = vm

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // largeCluster has one server, and hosts with ten VMs and room for 21 more. The hosts differ in their
@@ -25,7 +26,7 @@ type largeCluster struct {
 const hostsPerRack = 40
 
 var (
-	largeKernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
+	largeKernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 	largeServer = Identity{ClusterID: "c", Generation: 1, ID: cluster.FirstID, Name: "server", Address: "server:1", Key: "server", Server: true}
 )
 
@@ -110,7 +111,7 @@ func (c *largeCluster) addHost(i int) uint64 {
 	id := c.apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}).GetNode().Id
 	c.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: id, BootId: "boot", Facts: &logv1.HostFacts{
 		Capacity: &logv1.Resources{Vcpus: 64, MemoryMib: 32<<10 - 1 - uint64(i%100), DiskMib: 1 << 20}, HoldsForks: true,
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}},
 		Labels:      map[string]string{"name": name, "rack": fmt.Sprint(i / hostsPerRack), "zone": zone, "disk": disk},
 	}}}})
 	network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1,
@@ -120,8 +121,8 @@ func (c *largeCluster) addHost(i int) uint64 {
 }
 
 // create creates a VM in the default network, and checks the reason of its status.
-func (c *largeCluster) create(name, reason string, edit func(*logv1.VMSpec)) {
-	spec := &logv1.VMSpec{Vcpus: 1, MemoryMib: 1024, Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: largeKernel}}}
+func (c *largeCluster) create(name, reason string, edit func(*blixardv1.VMSpec)) {
+	spec := &blixardv1.VMSpec{Vcpus: 1, MemoryBytes: 1024 << 20, Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: largeKernel}}}
 	if edit != nil {
 		edit(spec)
 	}
@@ -161,22 +162,22 @@ func (c *largeCluster) measure(name string, series int, op func(c *largeCluster,
 }
 
 func (c *largeCluster) measureCreates() {
-	measure := func(name, reason string, edit func(*logv1.VMSpec)) {
+	measure := func(name, reason string, edit func(*blixardv1.VMSpec)) {
 		c.measure("create/"+name, 100, func(c *largeCluster, i int) { c.create(fmt.Sprint("new", i), reason, edit) })
 	}
 	measure("placed", "Placed", nil)
 	lastRack := fmt.Sprint((len(c.hosts) - 1) / hostsPerRack)
-	measure("in-rack", "Placed", func(s *logv1.VMSpec) { s.Require = map[string]string{"rack": lastRack} })
+	measure("in-rack", "Placed", func(s *blixardv1.VMSpec) { s.Require = map[string]string{"rack": lastRack} })
 	port := uint32(0)
-	measure("with-port", "Placed", func(s *logv1.VMSpec) {
+	measure("with-port", "Placed", func(s *blixardv1.VMSpec) {
 		port++
-		s.Networks = []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 2000 + port%100, GuestPort: 80}}}}
+		s.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 2000 + port%100, GuestPort: 80}}}}
 	})
-	measure("no-room", "NoHostFits", func(s *logv1.VMSpec) { s.MemoryMib = 30 << 10 })
-	measure("too-large", cluster.NoHostCan, func(s *logv1.VMSpec) { s.MemoryMib = 40 << 10 })
-	measure("no-label", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} })
-	measure("no-label-pair", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Require = map[string]string{"zone": "east", "disk": "hdd"} })
-	measure("no-hypervisor", cluster.NoHostCan, func(s *logv1.VMSpec) { s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER })
+	measure("no-room", "NoHostFits", func(s *blixardv1.VMSpec) { s.MemoryBytes = (30 << 10) * blixardv1.MiB })
+	measure("too-large", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.MemoryBytes = (40 << 10) * blixardv1.MiB })
+	measure("no-label", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} })
+	measure("no-label-pair", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "east", "disk": "hdd"} })
+	measure("no-hypervisor", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER })
 }
 
 func (c *largeCluster) measureHostChanges() {
@@ -230,7 +231,7 @@ func (c *largeCluster) measureHostChanges() {
 	})
 	waiting := c.fork(c.TB)
 	for i := range uint64(1000) { // each is smaller than the older ones, so that their failure proves nothing about it
-		waiting.create(fmt.Sprint("large", i), cluster.NoHostCan, func(s *logv1.VMSpec) { s.MemoryMib = 40<<10 - i })
+		waiting.create(fmt.Sprint("large", i), cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.MemoryBytes = (40<<10 - i) * blixardv1.MiB })
 	}
 	waiting.state = waiting.state.Freeze()
 	waiting.measure("host-change-with-1000-unfit", 1, func(c *largeCluster, _ int) {

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func newState() *cluster.State {
@@ -23,7 +24,7 @@ func newState() *cluster.State {
 	s.Apply(2, 1, &logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
 		NodeId: 1, BootId: "b", Facts: &logv1.HostFacts{
 			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 4096},
-			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}},
+			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
 		},
 	}}})
 	return s
@@ -31,8 +32,8 @@ func newState() *cluster.State {
 
 func seedCommands() (list [][]byte) {
 	for _, cmd := range []*logv1.Command{
-		{RequestId: "0-00000000000000000000000000000001", Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: &logv1.VMSpec{
-			Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
+		{RequestId: "0-00000000000000000000000000000001", Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: &blixardv1.VMSpec{
+			Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}},
 		}}}},
 		{RequestId: "0-00000000000000000000000000000002", Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}},
 		{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60, NodeId: 1, Epoch: 1, Term: 1}}},

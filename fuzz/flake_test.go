@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // FuzzRender checks that no string in a spec can become Nix code. Any spec, valid or not, must
@@ -25,12 +25,12 @@ func FuzzRender(f *testing.F) {
 	for _, s := range []string{
 		`{"nixos":{}}`,
 		`{"hypervisor":"HYPERVISOR_QEMU","vcpus":2,"nixos":{"init":"''${x}'' \n  '\n","kernel":{"package":"${a}","params":["\"","\\"]}}}`,
-		`{"nixos":{"networks":[{"tap":{"id":"a\"; b = ","bridge":"''"}},{"user":{}},{}],"volumes":[{"root":{"sizeMib":"1"}},{"data":{"path":"${"}}]}}`,
-		`{"nixos":{"shares":[{"tag":"$","source":"\n","mountPoint":"\r"}],"modules":[{"inline":"{ }"},{"file":{"digest":"x"}},{"flakePart":"a\".b"}],"flakeModules":["$${"]}}`,
+		`{"interfaces":[{"tap":{"name":"a\"; b = ","bridge":"''"}},{"user":{}},{}],"nixos":{"disks":[{"mountPoint":"/","sizeBytes":1048576},{"path":"${"}]}}`,
+		`{"shares":[{"tag":"$","source":"\n","mountPoint":"\r"}],"nixos":{"modules":[{"inline":"{ }"},{"file":{"digest":"x"}},{"flakePart":"a\".b"}],"flakeModules":["$${"]}}`,
 		`{"flake":{"ref":"github:a/b\"; outputs = throw \"","attribute":"a.b.${c}"}}`,
 		`{"flake":{"packed":{"digest":"d"}}}`,
 	} {
-		spec := &logv1.VMSpec{}
+		spec := &blixardv1.VMSpec{}
 		if err := protojson.Unmarshal([]byte(s), spec); err != nil {
 			f.Fatal(err)
 		}
@@ -42,7 +42,7 @@ func FuzzRender(f *testing.F) {
 		f.Add(`"; x = ${y}`, b)
 	}
 	f.Fuzz(func(t *testing.T, name string, b []byte) {
-		spec := &logv1.VMSpec{}
+		spec := &blixardv1.VMSpec{}
 		if proto.Unmarshal(b, spec) != nil {
 			return
 		}
@@ -53,11 +53,11 @@ func FuzzRender(f *testing.F) {
 			}
 			return
 		}
-		again, _ := nixflake.Render("c", nixflake.VM{Name: name, UID: "1-7", Spec: proto.Clone(spec).(*logv1.VMSpec)}, nixflake.Pins{})
+		again, _ := nixflake.Render("c", nixflake.VM{Name: name, UID: "1-7", Spec: proto.Clone(spec).(*blixardv1.VMSpec)}, nixflake.Pins{})
 		if files[0] != again[0] {
 			t.Fatal("the same spec gives other bytes")
 		}
-		harmless := proto.Clone(spec).(*logv1.VMSpec)
+		harmless := proto.Clone(spec).(*blixardv1.VMSpec)
 		neutralizeStrings(harmless.ProtoReflect())
 		plain, err := nixflake.Render("c", nixflake.VM{Name: "x", UID: "1-7", Spec: harmless}, nixflake.Pins{})
 		if err != nil {

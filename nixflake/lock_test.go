@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // sampleLock is the lock of a rendered flake from Nix 2.26, with fake hashes.
@@ -83,7 +83,7 @@ func TestCheckLockAgreesWithNix(t *testing.T) {
 		Microvm: write("microvm/flake.nix", `{ inputs = { nixpkgs.url = "github:NixOS/nixpkgs/nixos-unstable";
 			spectrum = { url = "git+https://spectrum-os.org/git/spectrum"; flake = false; }; }; outputs = _: { }; }`),
 	}
-	spec := &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}
+	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}
 	render := func(to string) string {
 		files, err := nixflake.Render("c", nixflake.VM{Name: "web", UID: "1-1", Spec: spec}, pins)
 		if err != nil {

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // hostile generates text from sequences that are special to Nix, shells and terminals, and from
@@ -65,26 +65,27 @@ func TestQuotingRoundTripsThroughNix(t *testing.T) {
 }
 
 // drawSpec generates a name and a NixOS spec, which need not be valid.
-func drawSpec(t *rapid.T) (string, *logv1.VMSpec) {
-	n := &logv1.Nixos{Init: hostile.Draw(t, "init"), Kernel: &logv1.Kernel{
+func drawSpec(t *rapid.T) (string, *blixardv1.VMSpec) {
+	n := &blixardv1.Nixos{Init: hostile.Draw(t, "init"), Kernel: &blixardv1.Kernel{
 		Package: hostile.Draw(t, "kernel"), Params: rapid.SliceOfN(hostile, 0, 3).Draw(t, "params")}}
+	spec := &blixardv1.VMSpec{Vcpus: 3, MemoryBytes: 77 << 20, Source: &blixardv1.VMSpec_Nixos{Nixos: n}}
 	for range rapid.IntRange(0, 2).Draw(t, "taps") {
-		n.Networks = append(n.Networks, &logv1.Network{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{
-			Id: hostile.Draw(t, "id"), Bridge: hostile.Draw(t, "bridge"), Mac: hostile.Draw(t, "mac")}}})
+		spec.Interfaces = append(spec.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{
+			Name: hostile.Draw(t, "id"), Bridge: hostile.Draw(t, "bridge")}}, Mac: hostile.Draw(t, "mac")})
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "volumes") {
-		n.Volumes = append(n.Volumes, &logv1.Volume{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{
-			Path: hostile.Draw(t, "path"), MountPoint: hostile.Draw(t, "mount"), SizeMib: rapid.Uint64Range(0, 1<<40).Draw(t, "size")}}})
+		n.Disks = append(n.Disks, &blixardv1.NixosDisk{
+			Path: hostile.Draw(t, "path"), MountPoint: "/mnt" + hostile.Draw(t, "mount"), SizeBytes: rapid.Uint64Range(0, 1<<40).Draw(t, "size") * blixardv1.MiB})
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "shares") {
-		n.Shares = append(n.Shares, &logv1.Share{Tag: hostile.Draw(t, "tag"), Source: hostile.Draw(t, "source"),
+		spec.Shares = append(spec.Shares, &blixardv1.Share{Tag: hostile.Draw(t, "tag"), Source: hostile.Draw(t, "source"),
 			MountPoint: hostile.Draw(t, "mount"), ReadOnly: rapid.Bool().Draw(t, "ro")})
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "modules") {
-		n.Modules = append(n.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_FlakePart{FlakePart: hostile.Draw(t, "part")}})
+		n.Modules = append(n.Modules, &blixardv1.NixosModule{Source: &blixardv1.NixosModule_FlakePart{FlakePart: hostile.Draw(t, "part")}})
 	}
 	n.FlakeModules = rapid.SliceOfN(hostile, 0, 2).Draw(t, "flakes")
-	return hostile.Draw(t, "name"), &logv1.VMSpec{Vcpus: 3, MemoryMib: 77, Source: &logv1.VMSpec_Nixos{Nixos: n}}
+	return hostile.Draw(t, "name"), spec
 }
 
 // A real Nix evaluates a flake with hostile text to exactly the values of its spec. The inputs are
@@ -94,7 +95,7 @@ func TestRenderedFlakesAreData(t *testing.T) {
 	dir := t.TempDir()
 	type vm struct {
 		name string
-		spec *logv1.VMSpec
+		spec *blixardv1.VMSpec
 	}
 	var vms []vm
 	var names []string
@@ -186,16 +187,16 @@ func TestRenderedFlakesAreData(t *testing.T) {
 		same("init", vm.Init, n.Init)
 		same("package", vm.Kernel.Package, n.Kernel.Package)
 		same("params", append([]string{}, vm.Kernel.Params...), append([]string{}, n.Kernel.Params...))
-		for j, w := range n.Networks {
+		for j, w := range v.spec.Interfaces {
 			same("tap", vm.Networks[j].Tap, struct{ ID, Mac, Bridge string }{
-				or(w.GetTap().Id, id.TapID(j)), or(w.GetTap().Mac, id.MAC(j)), w.GetTap().Bridge})
+				or(w.GetTap().Name, id.TapID(j)), or(w.Mac, id.MAC(j)), w.GetTap().Bridge})
 		}
-		for j, w := range n.Volumes {
-			same("path", vm.Volumes[j].Data.Path, w.GetData().Path)
-			same("mount", vm.Volumes[j].Data.MountPoint, w.GetData().MountPoint)
-			same("size", vm.Volumes[j].Data.Size, w.GetData().SizeMib)
+		for j, w := range n.Disks {
+			same("path", vm.Volumes[j].Data.Path, w.Path)
+			same("mount", vm.Volumes[j].Data.MountPoint, w.MountPoint)
+			same("size", vm.Volumes[j].Data.Size, w.SizeMiB())
 		}
-		for j, w := range n.Shares {
+		for j, w := range v.spec.Shares {
 			same("share", vm.Shares[j], struct {
 				Tag, Source, MountPoint string
 				ReadOnly                bool

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Systems are the platforms for which each flake defines its VM.
@@ -32,7 +32,7 @@ type VM struct {
 	Name string
 	// UID determines the Identity.
 	UID  string
-	Spec *logv1.VMSpec
+	Spec *blixardv1.VMSpec
 }
 
 // Pins are the sources of the inputs of every flake. The operator sets them for the whole cluster.
@@ -65,9 +65,9 @@ func Render(cluster string, vm VM, pins Pins) ([]File, error) {
 	var files []File
 	var err error
 	switch vm.Spec.GetSource().(type) {
-	case *logv1.VMSpec_Nixos:
+	case *blixardv1.VMSpec_Nixos:
 		files, err = renderNixos(cluster, vm, pins)
-	case *logv1.VMSpec_Flake:
+	case *blixardv1.VMSpec_Flake:
 		return renderFlake(vm)
 	default:
 		return nil, ErrSource
@@ -164,7 +164,7 @@ func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
 	}
 	t.setString("      ", "hypervisor", h)
 	t.setNumber("      ", "vcpus", uint64(cmp.Or(vm.Spec.GetVcpus(), 1)))
-	t.setNumber("      ", "memory", cmp.Or(vm.Spec.GetMemoryMib(), 512))
+	t.setNumber("      ", "memory", cmp.Or(vm.Spec.MemoryMiB(), 512))
 	id := Identify(cluster, vm.UID)
 	t.setString("      ", "machineId", id.MachineID())
 	// QEMU gets a vsock only on request, because it needs vhost_vsock on the host. The others use a Unix
@@ -175,9 +175,9 @@ func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
 		t.setNumber("      ", "vsockCid", uint64(id.VsockCID()))
 	}
 	t.writeLine("      accounted = true;")
-	t.writeNetworks(id, n.GetNetworks())
-	t.writeVolumes(n.GetVolumes())
-	t.writeShares(n.GetShares())
+	t.writeNetworks(id, vm.Spec.NixosInterfaces())
+	t.writeVolumes(n.GetDisks())
+	t.writeShares(vm.Spec.NixosShares())
 	t.writeKernel(n.GetKernel())
 	if n.GetInit() != "" && t.acceptText("init", n.GetInit()) {
 		t.writeLine("      init = " + quoteIndented(n.GetInit(), "      ") + ";")
@@ -192,13 +192,13 @@ func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
 	return append([]File{{Path: "flake.nix", Text: t.String()}}, modules...), nil
 }
 
-func hypervisorName(s *logv1.VMSpec) (string, error) {
+func hypervisorName(s *blixardv1.VMSpec) (string, error) {
 	switch s.GetHypervisor() {
-	case logv1.Hypervisor_HYPERVISOR_UNSPECIFIED, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
+	case blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED, blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
 		return "cloud-hypervisor", nil
-	case logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return "firecracker", nil
-	case logv1.Hypervisor_HYPERVISOR_QEMU:
+	case blixardv1.Hypervisor_HYPERVISOR_QEMU:
 		return "qemu", nil
 	}
 	return "", fmt.Errorf("nixflake: %s can't run NixOS; use cloud-hypervisor, firecracker or qemu", s.GetHypervisor())
@@ -209,55 +209,55 @@ const (
 	fieldIndent = "          "
 )
 
-func (t *text) writeNetworks(id Identity, list []*logv1.Network) {
+func (t *text) writeNetworks(id Identity, list []*blixardv1.Interface) {
 	if len(list) == 0 {
 		return
 	}
 	t.writeLine("      networks = [")
 	for i, n := range list {
 		switch k := n.GetKind().(type) {
-		case *logv1.Network_Tap:
+		case *blixardv1.Interface_Tap:
 			t.writeLine(itemIndent + "{ tap = {")
-			t.setString(fieldIndent, "id", cmp.Or(k.Tap.GetId(), id.TapID(i)))
-			t.setString(fieldIndent, "mac", cmp.Or(k.Tap.GetMac(), id.MAC(i)))
+			t.setString(fieldIndent, "id", cmp.Or(k.Tap.GetName(), id.TapID(i)))
+			t.setString(fieldIndent, "mac", cmp.Or(n.GetMac(), id.MAC(i)))
 			if b := k.Tap.GetBridge(); b != "" {
 				t.setString(fieldIndent, "bridge", b)
 			}
 		default:
 			t.writeLine(itemIndent + "{ user = {")
-			t.setString(fieldIndent, "mac", cmp.Or(n.GetUser().GetMac(), id.MAC(i)))
+			t.setString(fieldIndent, "mac", cmp.Or(n.GetMac(), id.MAC(i)))
 		}
 		t.writeLine(itemIndent + "}; }")
 	}
 	t.writeLine("      ];")
 }
 
-func (t *text) writeVolumes(list []*logv1.Volume) {
+func (t *text) writeVolumes(list []*blixardv1.NixosDisk) {
 	if len(list) == 0 {
 		return
 	}
 	t.writeLine("      volumes = [")
 	for _, v := range list {
-		switch k := v.GetKind().(type) {
-		case *logv1.Volume_Data:
-			t.writeLine(itemIndent + "{ data = {")
-			t.setString(fieldIndent, "path", k.Data.GetPath())
-			if m := k.Data.GetSizeMib(); m != 0 {
-				t.setNumber(fieldIndent, "size", m)
-			}
-			t.setTrue(fieldIndent, "readOnly", k.Data.GetReadOnly())
-			if m := k.Data.GetMountPoint(); m != "" {
-				t.setString(fieldIndent, "mountPoint", m)
-			}
-			t.writeLine(itemIndent + "}; }")
-		default:
-			t.writeLine(itemIndent + "{ root.size = " + strconv.FormatUint(v.GetRoot().GetSizeMib(), 10) + "; }")
+		if v.IsRoot() {
+			t.writeLine(itemIndent + "{ root.size = " + strconv.FormatUint(v.SizeMiB(), 10) + "; }")
+			continue
 		}
+
+		t.writeLine(itemIndent + "{ data = {")
+		t.setString(fieldIndent, "path", v.GetPath())
+		if m := v.SizeMiB(); m != 0 {
+			t.setNumber(fieldIndent, "size", m)
+		}
+		t.setTrue(fieldIndent, "readOnly", v.GetReadOnly())
+		if m := v.GetMountPoint(); m != "" {
+			t.setString(fieldIndent, "mountPoint", m)
+		}
+		t.writeLine(itemIndent + "}; }")
 	}
 	t.writeLine("      ];")
 }
 
-func (t *text) writeShares(list []*logv1.Share) {
+func (t *text) writeShares(list []*blixardv1.Share) {
 	if len(list) == 0 {
 		return
 	}
@@ -273,7 +273,7 @@ func (t *text) writeShares(list []*logv1.Share) {
 	t.writeLine("      ];")
 }
 
-func (t *text) writeKernel(k *logv1.Kernel) {
+func (t *text) writeKernel(k *blixardv1.Kernel) {
 	if p := k.GetPackage(); p != "" {
 		t.setString("      ", "kernel.package", p)
 	}
@@ -290,18 +290,18 @@ func (t *text) writeKernel(k *logv1.Kernel) {
 }
 
 // writeModules writes the list of a VM's modules, and returns the files for inline and file modules.
-func (t *text) writeModules(list []*logv1.NixosModule) (files []File) {
+func (t *text) writeModules(list []*blixardv1.NixosModule) (files []File) {
 	if len(list) == 0 {
 		return nil
 	}
 	t.writeLine("      modules = [")
 	for i, m := range list {
 		switch src := m.GetSource().(type) {
-		case *logv1.NixosModule_FlakePart:
+		case *blixardv1.NixosModule_FlakePart:
 			if t.acceptText("flake_part", src.FlakePart) {
 				t.writeLine(itemIndent + "inputs.blixard-modules.nixosModules." + quote(src.FlakePart))
 			}
-		case *logv1.NixosModule_File:
+		case *blixardv1.NixosModule_File:
 			path := fmt.Sprintf("modules/%02d-file.nix", i)
 			files = append(files, File{Path: path, Digest: src.File.GetDigest()})
 			t.writeLine(itemIndent + "./" + path)

@@ -7,18 +7,18 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func sampleSpec() *logv1.VMSpec {
-	return &logv1.VMSpec{Vcpus: 2, MemoryMib: 1024, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
-		Networks: []*logv1.Network{{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{Bridge: "br0"}}}},
-		Volumes: []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 4096}}},
-			{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: "www.img", SizeMib: 512, MountPoint: "/var/www"}}}},
-		Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_FlakePart{FlakePart: "webserver"}},
-			{Source: &logv1.NixosModule_Inline{Inline: "{ services.nginx.enable = true; }"}},
-			{Source: &logv1.NixosModule_File{File: &logv1.Artifact{Digest: "d", Size: 1}}}},
-		Kernel: &logv1.Kernel{Params: []string{"quiet"}},
+func sampleSpec() *blixardv1.VMSpec {
+	taps := []*blixardv1.Interface{{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{Bridge: "br0"}}}}
+	return &blixardv1.VMSpec{Vcpus: 2, MemoryBytes: 1024 << 20, Interfaces: taps, Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{
+		Disks: []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 4096 << 20},
+			{Path: "www.img", SizeBytes: 512 << 20, MountPoint: "/var/www"}},
+		Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_FlakePart{FlakePart: "webserver"}},
+			{Source: &blixardv1.NixosModule_Inline{Inline: "{ services.nginx.enable = true; }"}},
+			{Source: &blixardv1.NixosModule_File{File: &blixardv1.ImageRef{Digest: "d", SizeBytes: 1}}}},
+		Kernel: &blixardv1.Kernel{Params: []string{"quiet"}},
 		Init:   "echo hello\n",
 	}}}
 }
@@ -51,22 +51,22 @@ func TestRenderIsDeterministic(t *testing.T) {
 }
 
 func TestRenderRejectsBadSpecs(t *testing.T) {
-	inline := func(s string) *logv1.VMSpec {
-		return &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
-			Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: s}}}}}}
+	inline := func(s string) *blixardv1.VMSpec {
+		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{
+			Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_Inline{Inline: s}}}}}}
 	}
 	process := sampleSpec()
-	process.Hypervisor = logv1.Hypervisor_HYPERVISOR_PROCESS
+	process.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_PROCESS
 	for name, c := range map[string]struct {
 		name string
-		spec *logv1.VMSpec
+		spec *blixardv1.VMSpec
 		want error
 	}{
 		"nul in the name": {"a\x00", sampleSpec(), nixflake.ErrText},
 		"nul in a module": {"a", inline("\x00"), nixflake.ErrText},
-		"no utf-8":        {"a", &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Init: "\xff"}}}, nixflake.ErrText},
-		"nul in a flake":  {"a", &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{Attribute: "a.\x00"}}}, nixflake.ErrText},
-		"an image":        {"a", &logv1.VMSpec{Source: &logv1.VMSpec_Image{}}, nixflake.ErrSource},
+		"no utf-8":        {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Init: "\xff"}}}, nixflake.ErrText},
+		"nul in a flake":  {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Attribute: "a.\x00"}}}, nixflake.ErrText},
+		"an image":        {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{}}, nixflake.ErrSource},
 		"nothing":         {"a", nil, nixflake.ErrSource},
 		"a process":       {"a", process, nil},
 	} {
@@ -78,7 +78,7 @@ func TestRenderRejectsBadSpecs(t *testing.T) {
 }
 
 func BenchmarkRender10000(b *testing.B) {
-	specs := make([]*logv1.VMSpec, 10_000)
+	specs := make([]*blixardv1.VMSpec, 10_000)
 	for i := range specs {
 		specs[i] = sampleSpec()
 	}

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"math"
 	"path"
 	"slices"
 	"strings"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // SourceDir is where a packed flake is unpacked.
@@ -17,15 +18,15 @@ const SourceDir = "source"
 // wrapFlake returns a flake whose only input is the user's. So a user's flake is locked and built
 // like any other, and no command line parses its reference. The outputs can call vms, which is
 // modules/user-flake.nix.
-func wrapFlake(f *logv1.Flake, writeOutputs func(*text)) ([]File, error) {
+func wrapFlake(f *blixardv1.Flake, writeOutputs func(*text)) ([]File, error) {
 	t := &text{}
 	files := []File{{Path: "flake.nix"}}
 	t.WriteString(generatedHead)
 	t.writeLine("{")
 	switch from := f.GetFrom().(type) {
-	case *logv1.Flake_Ref:
+	case *blixardv1.Flake_Ref:
 		t.setString("  ", "inputs.source.url", from.Ref)
-	case *logv1.Flake_Closure:
+	case *blixardv1.Flake_Closure:
 		return nil, ErrSource
 	default:
 		t.writeLine(`  inputs.source.url = "path:./` + SourceDir + `";`)
@@ -50,7 +51,7 @@ func renderFlake(vm VM) ([]File, error) {
 	var reserved any = struct { // only a spec outside of a cluster lacks them
 		VCPUs     uint32 `json:"vcpus,omitempty"`
 		MemoryMiB uint64 `json:"memory_mib,omitempty"`
-	}{vm.Spec.GetVcpus(), vm.Spec.GetMemoryMib()}
+	}{vm.Spec.GetVcpus(), vm.Spec.MemoryMiB()}
 	if f.GetConfig() != nil {
 		reserved = configOf(f.Config)
 	}
@@ -72,7 +73,7 @@ func renderFlake(vm VM) ([]File, error) {
 }
 
 // RenderQueries returns a flake that answers questions about a user's flake: see Query.
-func RenderQueries(f *logv1.Flake) ([]File, error) {
+func RenderQueries(f *blixardv1.Flake) ([]File, error) {
 	return wrapFlake(f, func(t *text) {
 		t.writeLine("      lock = builtins.fromJSON (builtins.readFile ./flake.lock);")
 		t.writeLine("    in")
@@ -135,53 +136,56 @@ type port struct {
 	UDP     bool   `json:"udp"`
 }
 
-func configOf(m *logv1.MicrovmConfig) Config {
+func configOf(m *blixardv1.MicrovmConfig) Config {
 	list := func(s []string) []string { return append([]string{}, s...) } // nil would be null
 	c := Config{
 		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
-		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{}, HasInterfaces: m.HasInterfaces,
+		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMiB(), DiskMiB: m.DiskMiB(), Ports: []port{}, HasInterfaces: m.HasInterfaces,
 		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
 		HostLinks: list(m.HostLinks), NeedsBridgeHelper: m.NeedsBridgeHelper,
 	}
 	for _, v := range m.Volumes {
-		c.Volumes = append(c.Volumes, volume{v.Image, v.SizeMib})
+		c.Volumes = append(c.Volumes, volume{v.Image, v.SizeMiB()})
 	}
 	for _, p := range m.Ports {
-		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
+		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == blixardv1.Protocol_PROTOCOL_UDP})
 	}
 	return c
 }
 
 // Record returns the message for a spec, or nil if c is nil.
-func (c *Config) Record() (*logv1.MicrovmConfig, error) {
+func (c *Config) Record() (*blixardv1.MicrovmConfig, error) {
 	if c == nil {
 		return nil, nil
 	}
-	m := &logv1.MicrovmConfig{
-		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
-		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
+	m := &blixardv1.MicrovmConfig{
+		Hypervisor: blixardv1.Hypervisor(blixardv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
+		Vcpus:      c.VCPUs, MemoryBytes: inBytes(c.MemoryMiB), DiskBytes: inBytes(c.DiskMiB),
 		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices, HasInterfaces: c.HasInterfaces,
 		HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper, OtherStorage: c.OtherStorage,
 		// No guest can write to the store.
 		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
 	}
 	for _, v := range c.Volumes {
-		m.Volumes = append(m.Volumes, &logv1.MicrovmVolume{Image: v.Image, SizeMib: v.SizeMiB})
+		m.Volumes = append(m.Volumes, &blixardv1.MicrovmVolume{Image: v.Image, SizeBytes: inBytes(v.SizeMiB)})
 	}
 	for _, p := range c.Paths {
 		if IsHostPath(p, c.Store) {
 			m.HostPaths = append(m.HostPaths, path.Clean(p))
 		}
 	}
-	if m.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+	if m.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		return nil, fmt.Errorf("microvm.hypervisor is %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu", c.Hypervisor)
 	}
 	for _, p := range c.Ports {
-		forward := &logv1.PortForward{Address: p.Address, HostPort: p.Host, GuestPort: p.Guest, Protocol: logv1.Protocol_PROTOCOL_TCP}
+		forward := &blixardv1.PortForward{Address: p.Address, HostPort: p.Host, GuestPort: p.Guest, Protocol: blixardv1.Protocol_PROTOCOL_TCP}
 		if p.UDP {
-			forward.Protocol = logv1.Protocol_PROTOCOL_UDP
+			forward.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 		}
 		m.Ports = append(m.Ports, forward)
 	}
 	return m, nil
 }
+
+// inBytes converts a size that a flake has chosen. A huge one must stay too large for a spec, and not wrap around.
+func inBytes(mib uint64) uint64 { return min(mib, math.MaxUint64/blixardv1.MiB) * blixardv1.MiB }

@@ -11,13 +11,13 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func userFlake(t *testing.T, f *logv1.Flake) []nixflake.File {
+func userFlake(t *testing.T, f *blixardv1.Flake) []nixflake.File {
 	t.Helper()
 	files, err := nixflake.Render("c", nixflake.VM{Name: "web", UID: "1-7",
-		Spec: &logv1.VMSpec{MemoryMib: 512, Source: &logv1.VMSpec_Flake{Flake: f}}}, nixflake.Pins{})
+		Spec: &blixardv1.VMSpec{MemoryBytes: 512 << 20, Source: &blixardv1.VMSpec_Flake{Flake: f}}}, nixflake.Pins{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func TestRunnerIsFound(t *testing.T) {
 		{"a.b", `{ a = 1; }`, ""},
 	}
 	for i, c := range cases {
-		files := userFlake(t, &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: c.attribute})
+		files := userFlake(t, &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: c.attribute})
 		path := filepath.Join(dir, fmt.Sprintf("%d.nix", i))
 		if err := os.WriteFile(path, []byte(files[0].Text), 0o644); err != nil {
 			t.Fatal(err)
@@ -90,7 +90,7 @@ func TestPackedFlakeIsFound(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, f := range userFlake(t, &logv1.Flake{From: &logv1.Flake_Packed{Packed: &logv1.Artifact{Digest: "d", Size: 1}},
+	for _, f := range userFlake(t, &blixardv1.Flake{From: &blixardv1.Flake_Packed{Packed: &blixardv1.ImageRef{Digest: "d", SizeBytes: 1}},
 		Attribute: "packed"}) {
 		if !f.Unpack {
 			put(f.Path, []byte(f.Text))
@@ -192,7 +192,7 @@ func TestConfigCountsWhatTheRunnerUses(t *testing.T) {
 	}
 	for i, c := range cases {
 		m, err := configs[i].Record()
-		if got := fmt.Sprintf("%d MiB, stateless %t, %v", m.GetMemoryMib(), m.GetStateless(), m.GetHostInterfaces()); err != nil || got != c[1] {
+		if got := fmt.Sprintf("%d MiB, stateless %t, %v", m.MemoryMiB(), m.GetStateless(), m.GetHostInterfaces()); err != nil || got != c[1] {
 			t.Errorf("%s: %s, %v; want %s", c[0], got, err, c[1])
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
@@ -111,7 +110,7 @@ func TestRequestsAreInTheLog(t *testing.T) {
 // A panic in a handler is logged as an error, and a broken handshake is not.
 func TestHandlerPanicIsLogged(t *testing.T) {
 	log := &rpctest.LogBuffer{}
-	n := &rpctest.Node{Log: slog.New(slog.NewTextHandler(log, nil)), CheckVM: func(context.Context, *logv1.VMSpec) error { panic("oops") }}
+	n := &rpctest.Node{Log: slog.New(slog.NewTextHandler(log, nil)), CheckVM: func(context.Context, *blixardv1.VMSpec) error { panic("oops") }}
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
 	one, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()

@@ -144,7 +144,7 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	w.Lock()
 	for i := range 10_000 {
 		spec := rpctest.ProcessSpec()
-		spec.Labels = map[string]string{"note": strings.Repeat("x", 60)}
+		spec.GetProcess().Env = map[string]string{"note": strings.Repeat("x", 60)}
 		if resp := w.Apply(&logv1.Command{RequestId: fmt.Sprintf("0-%032d", i), Op: &logv1.Command_CreateVm{
 			CreateVm: &logv1.CreateVMOp{Name: fmt.Sprintf("vm%05d", i), Spec: spec}}}); resp.GetError() != nil {
 			t.Fatal(resp.Error)

@@ -90,7 +90,7 @@ func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) client.Verb) {
 		runWorkload(w, chance.Stream(1, fmt.Sprint("client", i)), func(r *rand.Rand) *client.Operation {
 			op := &client.Operation{Verb: verb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
 			if op.Verb == client.Create || op.Verb == client.Update {
-				op.Spec = client.DrawSpec(r, i, op.Name, w.Settings.GetLeaseMs(), &mix.Workload)
+				op.Spec = client.DrawSpec(r, op.Name, w.Settings.GetLeaseMs(), &mix.Workload)
 			}
 			return op
 		})

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -126,7 +127,7 @@ var SmallStories = map[string]func(*Story){
 	},
 }
 
-func (s *Story) runMigration(spec *logv1.VMSpec) {
+func (s *Story) runMigration(spec *blixardv1.VMSpec) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")

@@ -5,16 +5,16 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
 
-func nixVM(inline string) *logv1.VMSpec {
-	return &logv1.VMSpec{OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
-		Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: []*logv1.NixosModule{
-			{Source: &logv1.NixosModule_Inline{Inline: inline}},
+func nixVM(inline string) *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
+		Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{
+			{Source: &blixardv1.NixosModule_Inline{Inline: inline}},
 		}}}}
 }
 
@@ -60,7 +60,7 @@ func TestNixUpdateAndRollback(t *testing.T) {
 	first := runner()
 
 	next := nixVM("{ a = 2; }")
-	next.OnUpdate = logv1.OnUpdate_ON_UPDATE_RESTART
+	next.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_RESTART
 	s.MustDo(client.Update, "a", next)
 	if n, _ := s.Live(uid); n != 1 || runner() != first {
 		t.Fatal("the update disturbed it before it was built")

@@ -4,15 +4,15 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
 
-func vmWithMemory(mib uint64) *logv1.VMSpec {
+func vmWithMemory(mib uint64) *blixardv1.VMSpec {
 	vm := ImageVM()
-	vm.MemoryMib, vm.OnUpdate = mib, logv1.OnUpdate_ON_UPDATE_NEXT_START
+	vm.MemoryBytes, vm.OnUpdate = mib*blixardv1.MiB, blixardv1.OnUpdate_ON_UPDATE_NEXT_START
 	return vm
 }
 

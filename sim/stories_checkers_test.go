@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 )
@@ -16,7 +16,7 @@ func TestTemplateIsNotUsedWithAnotherCommandLine(t *testing.T) {
 	_, host := s.AwaitRunning("a")
 	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
 	spec := TemplateVM()
-	spec.GetImage().Cmdline = "quiet"
+	spec.GetBoot().Cmdline = "quiet"
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)
 	s.Wait(time.Minute)
@@ -64,7 +64,7 @@ func TestUnusedFileIsCollectedAfterAnHour(t *testing.T) {
 func TestVMWithoutRestartsLeftStaysEndedAfterHostLoss(t *testing.T) {
 	s := newStory(t, Config{})
 	vm := ReplaceVM()
-	vm.Restart, vm.MaxRestarts = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 1
+	vm.RestartPolicy, vm.MaxRestarts = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 1
 	s.MustDo(client.Create, "a", vm)
 	for range 2 {
 		_, host := s.AwaitRunning("a")
@@ -86,8 +86,8 @@ func TestLongProbeTimeoutCountsOnFastClock(t *testing.T) {
 		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	}
 	vm := ReplaceVM()
-	probe := &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 80}}
-	vm.Health = &logv1.Health{Probe: probe, IntervalMs: 50_000, TimeoutMs: 40_000, UnhealthyThreshold: 1}
+	probe := &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}}
+	vm.Health = &blixardv1.Health{Probe: probe, Interval: blixardv1.Milliseconds(50_000), Timeout: blixardv1.Milliseconds(40_000), UnhealthyThreshold: 1}
 	s.MustDo(client.Create, "a", vm)
 	uid, _ := s.AwaitRunning("a")
 	guest := s.RunningGuests[uid][0]
@@ -100,7 +100,7 @@ func TestSpecThatEndedBeforeBackupReservesNothing(t *testing.T) {
 	s := newStory(t, Config{Servers: 1, Hosts: 1})
 	s.MustDo(client.Cordon, "n1", nil)
 	large := WaitVM()
-	large.MemoryMib *= 2
+	large.MemoryBytes *= 2
 	s.MustDo(client.Create, "a", large)
 	_, host := s.AwaitRunning("a")
 	s.MustDo(client.Stop, "a", nil)

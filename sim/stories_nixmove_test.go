@@ -6,6 +6,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -107,7 +108,7 @@ func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 
 func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s, spec := newStory(t, Config{}), nixVMWithDisk()
-	spec.MemoryMib = 1024
+	spec.MemoryBytes = 1024 << 20
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
@@ -119,14 +120,14 @@ func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s.KillVM(s.ByID(s.View().VM("a").Placement.NodeId), "a") // the source restarts the VM with the smaller spec
 	s.Until("the move ends", 5*time.Minute, func() bool { return s.Migration("a").GetState() == doneState })
 	s.AwaitRunning("a")
-	if got, want := s.View().VM("a").Placement.MemoryMib, nixVMWithDisk().MemoryMib; got != want {
+	if got, want := s.View().VM("a").Placement.MemoryMib, nixVMWithDisk().MemoryMiB(); got != want {
 		t.Errorf("the target reserves %d MiB, want %d", got, want)
 	}
 }
 
-func nixVMWithDisk() *logv1.VMSpec {
+func nixVMWithDisk() *blixardv1.VMSpec {
 	spec := MigratableNixVM()
-	spec.Hypervisor, spec.OnHostLoss = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 64}}}}
+	spec.Hypervisor, spec.OnHostLoss = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 64 << 20}}
 	return spec
 }

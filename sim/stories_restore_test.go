@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 )
@@ -23,7 +24,7 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 				s.MustDo(client.Cordon, m.Name, nil)
 			}
 			spec := ReplaceVM()
-			spec.LeaseMs = 600_000
+			spec.Lease = blixardv1.Milliseconds(600_000)
 			raisedLater := name == "lease raised since the backup" || name == "limit lowered after the restore"
 			if raisedLater {
 				s.MustDo(client.Create, "web", ReplaceVM())

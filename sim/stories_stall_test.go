@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -16,7 +17,7 @@ func runWithCopy(t *testing.T) (s *story, writer, mirror *world.Machine) {
 	s.UploadImage()
 	spec := ImageVM()
 	spec.Copies = 2
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	s.Do(client.NewOperation(&logv1.CreateVMOp{Name: "ha-0", Spec: spec}))
 
 	_, writer = s.AwaitRunning("ha-0")

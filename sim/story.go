@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -72,7 +73,7 @@ func (s *Story) CheckEnd() { s.Checkers.CheckEnd() }
 func (s *Story) Do(op *client.Operation) *client.Operation { return s.Clients.Do(op) }
 
 // MustDo runs an operation, and fails the story unless it succeeds.
-func (s *Story) MustDo(verb client.Verb, name string, spec *logv1.VMSpec) *client.Operation {
+func (s *Story) MustDo(verb client.Verb, name string, spec *blixardv1.VMSpec) *client.Operation {
 	op := s.Do(&client.Operation{Verb: verb, Name: name, Spec: spec})
 	s.abortIfFailed()
 	if op.Unknown || op.Error != nil {
@@ -83,7 +84,7 @@ func (s *Story) MustDo(verb client.Verb, name string, spec *logv1.VMSpec) *clien
 
 // Submit starts an operation on a new client, without waiting. The result appears in the returned
 // Operation.
-func (s *Story) Submit(verb client.Verb, name string, spec *logv1.VMSpec) *client.Operation {
+func (s *Story) Submit(verb client.Verb, name string, spec *blixardv1.VMSpec) *client.Operation {
 	op := &client.Operation{Verb: verb, Name: name, Spec: spec}
 	s.Clients.Begin(op, nil)
 	return op
@@ -127,51 +128,52 @@ func (s *Story) Another(than ...*world.Machine) *world.Machine {
 }
 
 // ReplaceVM returns the spec of a VM that is placed elsewhere when its host is lost.
-func ReplaceVM() *logv1.VMSpec {
-	return &logv1.VMSpec{
-		Vcpus: 1, MemoryMib: 256, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
-		Source:     &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/vm"}}},
-		OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
+func ReplaceVM() *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{
+		Vcpus: 1, MemoryBytes: 256 * blixardv1.MiB, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS,
+		Source:     &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
+		OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
 	}
 }
 
 // WaitVM returns the spec of a VM that stays on a lost host.
-func WaitVM() *logv1.VMSpec {
+func WaitVM() *blixardv1.VMSpec {
 	s := ReplaceVM()
-	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	return s
 }
 
 // ImageVM returns the spec of a VM that boots an uploaded file, and can migrate live.
-func ImageVM() *logv1.VMSpec {
+func ImageVM() *blixardv1.VMSpec {
 	s := ReplaceVM()
-	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
-		Kernel: client.File(client.FileName(0)), Disks: []*logv1.Disk{{Name: "data", SizeMib: 64}},
+	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	s.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
+		Kernel: client.File(client.FileName(0)), Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 64 * blixardv1.MiB}},
 	}}
 	return s
 }
 
 // OpenVM is an ImageVM without a disk and without on_host_loss.
-func OpenVM() *logv1.VMSpec {
+func OpenVM() *blixardv1.VMSpec {
 	s := ImageVM()
-	s.GetImage().Disks, s.Labels = nil, map[string]string{client.LabelLossUnset: "yes"}
-	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	s.GetBoot().Disks = nil
+	s.GetBoot().Cmdline = client.LossUnset
+	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	return s
 }
 
 // SharingVM returns an ImageVM with a shared directory.
-func SharingVM() *logv1.VMSpec {
+func SharingVM() *blixardv1.VMSpec {
 	s := ImageVM()
-	s.Restart = logv1.RestartPolicy_RESTART_POLICY_ALWAYS
-	s.Shares = []*logv1.Share{{Tag: "data", Source: "/srv/data", ReadOnly: true}}
+	s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	s.Shares = []*blixardv1.Share{{Tag: "data", Source: "/srv/data", ReadOnly: true}}
 	return s
 }
 
 // TemplateVM returns an ImageVM with a program, and the restart policy never.
-func TemplateVM() *logv1.VMSpec {
+func TemplateVM() *blixardv1.VMSpec {
 	s := ImageVM()
-	s.Source, s.Restart = &logv1.VMSpec_Image{Image: client.ProgramImage()}, logv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.Source, s.RestartPolicy = &blixardv1.VMSpec_Boot{Boot: client.ProgramImage()}, blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	return s
 }
 
@@ -210,10 +212,10 @@ func (s *Story) NeedsIdentity(name string) bool {
 }
 
 // VolumeVM is an ImageVM with a volume, beside its own disk.
-func VolumeVM() *logv1.VMSpec {
+func VolumeVM() *blixardv1.VMSpec {
 	s := ImageVM()
-	s.Volumes = []*logv1.VolumeMount{{Volume: client.VolumeNames[0]}}
-	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s.Volumes = []*blixardv1.VolumeMount{{Volume: client.VolumeNames[0]}}
+	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	return s
 }
 
@@ -290,15 +292,15 @@ func (s *Story) KillVM(m *world.Machine, name string) {
 }
 
 // NixVM returns the spec of a nixos VM with an uploaded module.
-func NixVM() *logv1.VMSpec {
+func NixVM() *blixardv1.VMSpec {
 	s := ReplaceVM()
-	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
-	s.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: []*logv1.NixosModule{client.FileModule(0)}}}
+	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	s.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{client.FileModule(0)}}}
 	return s
 }
 
 // MigratableNixVM returns a NixVM with a disk that can migrate live.
-func MigratableNixVM() *logv1.VMSpec {
+func MigratableNixVM() *blixardv1.VMSpec {
 	s := NixVM()
 	client.MakeNixMigratable(s, "vm2")
 	return s

@@ -74,8 +74,8 @@ func FromBytes(b []byte) Config {
 func drawCall(r *rand.Rand, mix *client.Workload, lease uint32, step int) fault.Call {
 	a := fault.Call{Client: 1 + r.IntN(mix.Clients), Verb: client.DrawVerb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
 	if a.Verb == client.Create || a.Verb == client.Update {
-		a.Spec = client.DrawSpec(r, a.Client, a.Name, lease, mix)
-		a.Spec.Labels["revision"] = fmt.Sprint(step)
+		a.Spec = client.DrawSpec(r, a.Name, lease, mix)
+		client.MarkSpec(a.Spec, uint64(step))
 	}
 	return a
 }

@@ -29,15 +29,15 @@ func TestTranscriptReproducesSeed(t *testing.T) {
 
 func TestParseTranscriptRejectsInvalidLines(t *testing.T) {
 	for text, want := range map[string]string{
-		"world speed=7":                     "there is no speed",
-		"world seed=x":                      "line 1: seed=x",
-		"settings lease=1":                  "Settings has no lease",
-		"settings lease_ms":                 "want name=value",
-		"\n1s (Nothing n1)":                 "line 2: fault",
-		"soon (Crash n1 1s)":                "want world, settings",
-		"1s (Call c1 Create a restart=MAY)": "restart=MAY",
-		"1s (Call c1 Frobnicate a)":         "there is no verb",
-		"1s (Call c1 Get a vcpus=1)":        "takes no spec",
+		"world speed=7":                            "there is no speed",
+		"world seed=x":                             "line 1: seed=x",
+		"settings lease=1":                         "Settings has no lease",
+		"settings lease_ms":                        "want name=value",
+		"\n1s (Nothing n1)":                        "line 2: fault",
+		"soon (Crash n1 1s)":                       "want world, settings",
+		"1s (Call c1 Create a restart_policy=MAY)": "restart_policy=MAY",
+		"1s (Call c1 Frobnicate a)":                "there is no verb",
+		"1s (Call c1 Get a vcpus=1)":               "takes no spec",
 	} {
 		if _, err := ParseTranscript(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: want an error with %q, got %v", text, want, err)

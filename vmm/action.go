@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -123,7 +124,7 @@ type Action struct {
 	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
 	// Health is the check that Probe runs.
-	Health *logv1.Health
+	Health *blixardv1.Health
 	// Inspect makes a Probe ask the agent for Done.Sockets, in place of a check. Done is sent within seconds.
 	Inspect bool
 	// MayBoot is set for a Probe of a guest that has started recently, and has passed no check.

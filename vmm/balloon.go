@@ -16,7 +16,7 @@ const balloonRetry = 30 * second
 
 // planBalloon sets a live guest's memory to the size in its newest spec, but at most the boot size.
 func (u *Unit) planBalloon(now int64, c Context) *Action {
-	want := min(u.Want.GetSpec().GetMemoryMib(), u.Seen.BootMiB)
+	want := min(u.Want.GetSpec().MemoryMiB(), u.Seen.BootMiB)
 	if want == 0 || want == u.Seen.MemoryMiB {
 		u.balloon = balloon{}
 		return nil

@@ -19,7 +19,7 @@ func TestBalloonFollowsSpecUpToBootSize(t *testing.T) {
 	r.finishOrder(Balloon, "the guest is busy")
 	r.wantOrdersAfter(balloonRetry, Balloon)
 	r.finishOrder(Balloon, "the guest is busy")
-	r.Want.Spec.MemoryMib = 2048
+	r.Want.Spec.MemoryBytes = 2048 << 20
 	r.wantOrders(Balloon)
 	r.finishOrder(Balloon, "the guest is slow")
 	wantEqual(t, r.Observation().MemoryMessage, "the guest is slow")
@@ -41,7 +41,7 @@ func TestBalloonOfNewAttemptDoesNotWait(t *testing.T) {
 
 func TestBalloonNeedsSettledGuest(t *testing.T) {
 	runCases(t, changes{
-		"no size":   func(r *rig) { r.Want.Spec.MemoryMib = 0 },
+		"no size":   func(r *rig) { r.Want.Spec.MemoryBytes = 0 },
 		"booting":   func(r *rig) { r.report.Ready = false },
 		"paused":    func(r *rig) { r.report.Paused, r.Want.Paused = true, true },
 		"moving":    func(r *rig) { r.assignSource().Send = false },
@@ -56,7 +56,7 @@ func TestBalloonNeedsSettledGuest(t *testing.T) {
 // Seed 1156266: the cluster moved the VM, and started it again.
 func TestVMFinishesWhileAnOrderHangs(t *testing.T) {
 	r := oversizedRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.wantOrders(Balloon)
 	r.endGuest(crash)
 	r.wantOrders()

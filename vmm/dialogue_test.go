@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -102,7 +103,7 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 	a := &logv1.Assignment{
 		Uid: "u1", Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, Revision: 7,
 		Run: true, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: 15000,
-		Spec: &logv1.VMSpec{StopGraceMs: 5000, Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS},
+		Spec: &blixardv1.VMSpec{StopGrace: blixardv1.Milliseconds(5000), RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS},
 	}
 	for _, arg := range d.CmdArgs {
 		switch arg.Key {
@@ -111,7 +112,8 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 		case "paused":
 			a.Paused = true
 		case "memory":
-			fmt.Sscan(arg.Vals[0], &a.Spec.MemoryMib)
+			fmt.Sscan(arg.Vals[0], &a.Spec.MemoryBytes)
+			a.Spec.MemoryBytes *= blixardv1.MiB
 		case "remove":
 			a.Run, a.Remove, a.Disposal = false, true, &logv1.Disposal{All: true}
 		case "restart":
@@ -126,14 +128,14 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 		case "again":
 			a.RunGeneration = k.unit.Want.GetRunGeneration()
 		case "health":
-			a.Spec.Health = &logv1.Health{
-				Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}, StartPeriodMs: 10_000, IntervalMs: 5_000, TimeoutMs: 2_000,
+			a.Spec.Health = &blixardv1.Health{
+				Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}, StartPeriod: blixardv1.Milliseconds(10_000), Interval: blixardv1.Milliseconds(5_000), Timeout: blixardv1.Milliseconds(2_000),
 				HealthyThreshold: 1, UnhealthyThreshold: 2,
 			}
 		case "never":
-			a.Spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+			a.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 		case "on-failure":
-			a.Spec.Restart = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+			a.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 		case "incarnation":
 			fmt.Sscan(arg.Vals[0], &a.Incarnation.Index)
 		case "source": // the value is the migration id; attempt 1 moves

@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -35,8 +36,8 @@ func TestPlanBeforeDueChangesNothing(t *testing.T) {
 					Remove: rapid.IntRange(0, 5).Draw(t, "remove") == 0,
 					Lease:  rapid.SampledFrom([]logv1.LeaseClass{short, short, none}).Draw(t, "class"), LeaseMs: 15000,
 					SpecGeneration: rapid.Uint32Range(1, 2).Draw(t, "spec"), RestartWhenBuilt: rapid.Bool().Draw(t, "renew"),
-					Spec: &logv1.VMSpec{
-						StopGraceMs: 5000, Restart: logv1.RestartPolicy(rapid.IntRange(1, 3).Draw(t, "policy")),
+					Spec: &blixardv1.VMSpec{
+						StopGrace: blixardv1.Milliseconds(5000), RestartPolicy: blixardv1.RestartPolicy(rapid.IntRange(1, 3).Draw(t, "policy")),
 					},
 				}
 			case "see":

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -32,7 +33,7 @@ const (
 
 // healthCheck returns the health check in the spec that the live instance was started with. The
 // result is nil if that spec has no probe, or is no longer in the assignment. A replica keeps its check until the daemon restarts.
-func (u *Unit) healthCheck() *logv1.Health {
+func (u *Unit) healthCheck() *blixardv1.Health {
 	spec := u.Want.GetSpec()
 	if g := u.Seen.SpecGeneration; g != u.Want.GetSpecGeneration() {
 		if spec = nil; g == u.Want.GetFallback().GetSpecGeneration() {
@@ -50,7 +51,7 @@ func (u *Unit) healthCheck() *logv1.Health {
 
 // resolveProbe returns h with the address at which this host reaches the guest. A probe without an
 // address uses the first interface whose address the cluster has chosen.
-func resolveProbe(h *logv1.Health, interfaces []*logv1.InterfaceConfig) *logv1.Health {
+func resolveProbe(h *blixardv1.Health, interfaces []*logv1.InterfaceConfig) *blixardv1.Health {
 	if h.GetAgent() != nil || h.GetCommand() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
 		return h
 	}
@@ -82,14 +83,14 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 		w.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
-	interval := max(int64(h.IntervalMs)*milli, milli)
-	if h.StartIntervalMs != 0 && u.isInStartPeriod(now, h) {
-		interval = min(interval, int64(h.StartIntervalMs)*milli)
+	interval := max(int64(h.IntervalMs())*milli, milli)
+	if h.StartIntervalMs() != 0 && u.isInStartPeriod(now, h) {
+		interval = min(interval, int64(h.StartIntervalMs())*milli)
 	}
 	if h.GetCommand() != nil && w.nextProbeAt == 0 { // as in Docker, a program has one interval for its start
 		w.nextProbeAt = u.readyAt + interval
 	}
-	if w.probeID != 0 && u.waitsUntil(now, w.probedAt+int64(h.TimeoutMs)*milli+probeLost) || u.waitsUntil(now, w.nextProbeAt) {
+	if w.probeID != 0 && u.waitsUntil(now, w.probedAt+int64(h.TimeoutMs())*milli+probeLost) || u.waitsUntil(now, w.nextProbeAt) {
 		return nil
 	}
 	a := u.newAction(c, Probe)
@@ -98,8 +99,8 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 	return a
 }
 
-func (u *Unit) isInStartPeriod(now int64, h *logv1.Health) bool {
-	return !u.health.everPassed && now-max(u.readyAt, u.health.bootingAt) < int64(h.StartPeriodMs)*milli
+func (u *Unit) isInStartPeriod(now int64, h *blixardv1.Health) bool {
+	return !u.health.everPassed && now-max(u.readyAt, u.health.bootingAt) < int64(h.StartPeriodMs())*milli
 }
 
 // isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
@@ -118,7 +119,7 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
 		w.bootingAt = now
 	}
-	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack || mutant.On("ProbesNeverFail")
+	late := now-w.probedAt > int64(h.TimeoutMs())*milli+probeSlack || mutant.On("ProbesNeverFail")
 	switch {
 	case d.Err == "":
 		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
@@ -132,7 +133,7 @@ func (u *Unit) finishProbe(now int64, d Done) {
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
-		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
+		restarts := u.Want.GetSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
 		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts && !mutant.On("HealthIgnored")
 	}
 }

@@ -5,16 +5,17 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestProbeWithoutAddressUsesThatOfTheGuest(t *testing.T) {
 	interfaces := []*logv1.InterfaceConfig{{Bridge: "br0"}, {Address: "10.210.0.5/16"}, {Address: "10.211.0.5/22"}}
 	for host, want := range map[string]string{"": "10.210.0.5", "192.0.2.1": "192.0.2.1"} {
-		tcp := &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: host, Port: 80}}}
+		tcp := &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: 80}}}
 		if got := resolveProbe(tcp, interfaces).GetTcp(); got.Host != want || got.Port != 80 {
 			t.Errorf("tcp %q: got %v", host, got)
 		}
-		http := &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: host, Port: 80, Path: "/x"}}}
+		http := &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: host, Port: 80, Path: "/x"}}}
 		if got := resolveProbe(http, interfaces).GetHttp(); got.Host != want || got.Port != 80 || got.Path != "/x" {
 			t.Errorf("http %q: got %v", host, got)
 		}
@@ -34,9 +35,9 @@ const (
 )
 
 // addHealthCheck adds a check in which each probe decides.
-func (r *rig) addHealthCheck() *logv1.Health {
-	r.Want.Spec.Health = &logv1.Health{
-		Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}, IntervalMs: probeInterval / milli, TimeoutMs: probeTimeout / milli,
+func (r *rig) addHealthCheck() *blixardv1.Health {
+	r.Want.Spec.Health = &blixardv1.Health{
+		Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}, Interval: blixardv1.Milliseconds(probeInterval / milli), Timeout: blixardv1.Milliseconds(probeTimeout / milli),
 		HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
 	return r.Want.Spec.Health
@@ -69,7 +70,7 @@ func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
 	} {
 		r := probedRig(t)
 		h := r.Want.Spec.Health
-		h.HealthyThreshold, h.UnhealthyThreshold, h.StartPeriodMs, r.Want.Spec.Restart = 2, 3, 2*h.IntervalMs, restartNever
+		h.HealthyThreshold, h.UnhealthyThreshold, h.StartPeriod, r.Want.Spec.RestartPolicy = 2, 3, blixardv1.Milliseconds(2*h.IntervalMs()), restartNever
 		for i, result := range results {
 			r.finishWith(Probe, Done{Err: strings.Trim(string(result), "+"), Unknown: result == '?'})
 			switch state := states[i : i+1]; state {
@@ -87,7 +88,7 @@ func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
 
 func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 	r := adoptedRig(t)
-	r.addHealthCheck().StartPeriodMs = 1000
+	r.addHealthCheck().StartPeriod = blixardv1.Milliseconds(1000)
 	r.report.Ready = false
 	r.wantNoOrdersFor(5 * second)
 	r.report.Ready = true
@@ -101,7 +102,7 @@ func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 	r := adoptedRig(t)
 	h := r.addHealthCheck()
-	h.StartPeriodMs, h.Probe = h.IntervalMs+1, &logv1.Health_Command{Command: &logv1.CommandProbe{}}
+	h.StartPeriod, h.Probe = blixardv1.Milliseconds(h.IntervalMs()+1), &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{}}
 	r.wantOrders()
 	r.wantOrdersAfter(probeInterval, Probe)
 	r.finishWith(Probe, Done{Err: "no agent", Unknown: true})
@@ -113,7 +114,7 @@ func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 	for exit, code := range map[*Exit]int32{powerOff: 1, {Code: 3, Reason: "Exited"}: 3, {Code: 143, Reason: "Crashed"}: 143} {
 		r := probedRig(t)
-		r.Want.Spec.Restart, r.Want.Spec.Health.UnhealthyThreshold = restartOnFailure, 2
+		r.Want.Spec.RestartPolicy, r.Want.Spec.Health.UnhealthyThreshold = restartOnFailure, 2
 		r.finishOrder(Probe, "timeout")
 		r.wantOrdersAfter(probeInterval, Probe)
 		r.now += probeTimeout + probeSlack
@@ -125,9 +126,9 @@ func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 		r.wantStatus(failed, "Unhealthy", "2 times in a row, so the VM was ended: refused")
 		r.wantHealth(0, "")
 		wantEqual(t, r.Observation().ExitCode, code)
-		r.Want.Spec.Restart = restartNever
+		r.Want.Spec.RestartPolicy = restartNever
 		r.wantNoMoreOrders()
-		r.Want.Spec.Restart = restartOnFailure
+		r.Want.Spec.RestartPolicy = restartOnFailure
 		r.wantOrders(Start)
 	}
 }
@@ -137,7 +138,7 @@ func TestCrashThatFailsProbeIsReportedAsCrash(t *testing.T) {
 	r.finishOrder(Probe, "connection reset")
 	r.wantOrders(Stop)
 	r.endGuest(crash)
-	r.Want.Spec.Restart = restartOnFailure
+	r.Want.Spec.RestartPolicy = restartOnFailure
 	r.wantOrders()
 	r.wantStatus(failed, "Crashed", "the hypervisor crashed")
 }
@@ -167,7 +168,7 @@ func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
 	for _, passes := range []bool{true, false} {
 		for _, ran := range []int64{stableRun - second, stableRun} {
 			r := crashingRig(t)
-			r.addHealthCheck().IntervalMs = uint32(ran / milli)
+			r.addHealthCheck().Interval = blixardv1.Milliseconds(uint32(ran / milli))
 			r.wantOrders(Probe)
 			first, failures := Done{Err: "no agent", Unknown: true}, uint32(3)
 			if passes {
@@ -229,10 +230,10 @@ func TestUnansweredProbeIsAbandoned(t *testing.T) {
 }
 
 func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
-	for _, h := range []*logv1.Health{
-		{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}},
-		{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Port: 22}}},
-		{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Port: 80}}},
+	for _, h := range []*blixardv1.Health{
+		{Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}},
+		{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Port: 22}}},
+		{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Port: 80}}},
 	} {
 		r := runningRig(t)
 		r.Want.Spec.Health = h
@@ -248,7 +249,7 @@ func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
 func TestCommandCheckWaitsOneIntervalAndNeverRestarts(t *testing.T) {
 	r := adoptedRig(t)
 	h := r.addHealthCheck()
-	h.Probe, h.StartPeriodMs, h.StartIntervalMs = &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"check"}}}, 3000, 2000
+	h.Probe, h.StartPeriod, h.StartInterval = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"check"}}}, blixardv1.Milliseconds(3000), blixardv1.Milliseconds(2000)
 	r.wantOrders()
 	wantEqual(t, r.wantOrdersAfter(2*second, Probe).MayBoot, true)
 	r.finishOrder(Probe, "starting")

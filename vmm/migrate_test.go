@@ -166,7 +166,7 @@ func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 		},
 	}, func(t *testing.T, check func(*rig)) {
 		r := sendingRig(t)
-		r.Want.Spec.Restart = restartNever
+		r.Want.Spec.RestartPolicy = restartNever
 		r.finishOrder(Send, "")
 		r.report.Ready, r.report.HandedOver = false, migrationID
 		r.wantNoMoreOrders()

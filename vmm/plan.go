@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -358,12 +359,12 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 func (u *Unit) gracePeriod() int64 {
 	if order := u.stopOrder(); order != nil {
 		grace := int64(order.GetStopGraceMs()) * milli
-		if u.Want.Spec.GetImage().GetProgram() != nil {
+		if u.Want.Spec.GetBoot().GetProgram() != nil {
 			grace += FlushTime
 		}
 		return max(grace, 1)
 	}
-	return max(int64(cmp.Or(u.Want.GetSpec().GetStopGraceMs(), u.Seen.StopGraceMs))*milli, 1)
+	return max(int64(cmp.Or(u.Want.GetSpec().StopGraceMs(), u.Seen.StopGraceMs))*milli, 1)
 }
 
 func (u *Unit) planKill(now int64, c Context) *Action {
@@ -591,9 +592,9 @@ func (u *Unit) mayRestart() bool {
 		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 {
 		return true
 	}
-	policy := u.Want.GetSpec().GetRestart()
+	policy := u.Want.GetSpec().GetRestartPolicy()
 	good := u.lastExit.Code == 0 && u.lastExit.Reason == "Exited"
-	if policy != logv1.RestartPolicy_RESTART_POLICY_NEVER && !(policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good) && u.hasRestartsLeft() {
+	if policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !(policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good) && u.hasRestartsLeft() {
 		return true
 	}
 	// The policy of an earlier spec may have begun a restart and changed the status.

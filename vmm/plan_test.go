@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestAssignedVMIsBuiltAndStartedOnce(t *testing.T) {
@@ -57,7 +58,7 @@ func TestStartWaitsForLeaseMargin(t *testing.T) {
 
 func TestUnreportedStartIsRepeatedAsNewAttempt(t *testing.T) {
 	r := builtRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.finishOrder(Start, "")
 	wantEqual(t, r.wantOrdersAfter(firstReportTimeout, Start).Instance, instanceOf(2))
 	r.bootGuest()
@@ -71,7 +72,7 @@ func TestUnreportedStartIsRepeatedAsNewAttempt(t *testing.T) {
 
 func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	type exitCase struct {
-		policy   logv1.RestartPolicy
+		policy   blixardv1.RestartPolicy
 		exit     *Exit
 		phase    logv1.Phase
 		restarts bool
@@ -87,7 +88,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 		"never, power off":      {restartNever, powerOff, stopped, false},
 	}, func(t *testing.T, c exitCase) {
 		r := runningRig(t)
-		r.Want.Spec.Restart = c.policy
+		r.Want.Spec.RestartPolicy = c.policy
 		r.endGuest(c.exit)
 		r.wantOrders()
 		r.wantStatus(c.phase, c.exit.Reason, c.exit.Message)
@@ -107,7 +108,7 @@ func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
 		"new incarnation": func(r *rig) { r.Want.Continues = r.Want.Incarnation; r.replaceVM() },
 	}, func(t *testing.T, request func(*rig)) {
 		r := adoptedRig(t)
-		r.Want.Spec.Restart = restartNever
+		r.Want.Spec.RestartPolicy = restartNever
 		r.endGuest(crash)
 		r.updateSpec()
 		r.wantNoMoreOrders()
@@ -125,7 +126,7 @@ func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
 func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
 	for _, reason := range []string{"Lapsed", "Interrupted", "HostRestarted", Rebooted} {
 		r := runningRig(t)
-		r.Want.Spec.Restart = restartNever
+		r.Want.Spec.RestartPolicy = restartNever
 		r.now += 3 * second
 		r.endGuest(&Exit{137, reason, "the cause"})
 		if reason == Rebooted {
@@ -247,14 +248,14 @@ func TestBootTimeoutIsFailure(t *testing.T) {
 
 func TestPolicyNeverAppliesAfterBootTimeout(t *testing.T) {
 	r := hungRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.wantNoMoreOrders()
 	r.wantStatus(failed, "BootTimedOut", "did not become ready")
 }
 
 func TestPolicyNeverAppliesToFailedStartAfterStop(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.restartVM()
 	r.wantOrders(Stop)
 	r.wantOrdersAfter(grace, Kill)
@@ -270,7 +271,7 @@ func TestPolicyNeverAppliesToFailedStartAfterStop(t *testing.T) {
 
 func TestStopKillsOnlyAfterGrace(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	for _, ignored := range []bool{false, true, false} {
 		r.stopVM()
 		r.wantOrders(Stop)
@@ -293,7 +294,7 @@ func TestStopKillsOnlyAfterGrace(t *testing.T) {
 
 func TestStopWithoutGraceStillPressesPowerButton(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Spec.StopGraceMs = 0
+	r.Want.Spec.StopGrace = nil
 	r.stopVM()
 	r.wantOrders(Stop)
 	r.wantOrdersAfter(1, Kill)
@@ -364,8 +365,8 @@ func TestNewSpecIsBuiltWhileVMRuns(t *testing.T) {
 }
 
 func TestRunningSpecIsRebuiltOnlyForUnknownRunner(t *testing.T) {
-	for _, spec := range []*logv1.VMSpec{
-		{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}, {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{}}},
+	for _, spec := range []*blixardv1.VMSpec{
+		{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}, {Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}},
 	} {
 		r := adoptedRig(t)
 		r.Want.Spec = spec
@@ -470,7 +471,7 @@ func (r *rig) updateWithFallback() {
 	w.Fallback = &logv1.Generation{
 		SpecGeneration: w.SpecGeneration, Spec: w.Spec, Pins: &logv1.Pins{Nixpkgs: "old"}, Runner: &logv1.Runner{StorePath: "/old"},
 	}
-	w.Spec, w.Fresh = &logv1.VMSpec{Vcpus: 2, Restart: w.Spec.Restart}, true
+	w.Spec, w.Fresh = &blixardv1.VMSpec{Vcpus: 2, RestartPolicy: w.Spec.RestartPolicy}, true
 	r.updateSpec()
 }
 
@@ -512,7 +513,7 @@ func TestStartOfFallbackIsCancelled(t *testing.T) {
 
 func TestFallbackStartsOncePerRequest(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.endGuest(crash)
 	for range 2 {
 		if r.restartVM(); r.Want.Fallback == nil {
@@ -795,7 +796,7 @@ func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 // A runner may report a VM as alive and not ready while its processes exit.
 func TestExitAfterLongRunIsNotABootTimeout(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Spec.Restart = restartOnFailure
+	r.Want.Spec.RestartPolicy = restartOnFailure
 	r.wantNoOrdersFor(2 * bootTimeout)
 	r.report.Ready = false
 	r.wantOrders()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -23,9 +24,9 @@ const (
 	failed   = logv1.Phase_PHASE_FAILED
 	deleting = logv1.Phase_PHASE_DELETING
 
-	restartAlways    = logv1.RestartPolicy_RESTART_POLICY_ALWAYS
-	restartOnFailure = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
-	restartNever     = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	restartAlways    = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	restartOnFailure = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	restartNever     = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 
 	grace = 7 * second
 )
@@ -62,7 +63,7 @@ func newRig(t *testing.T) *rig {
 	u.Want = &logv1.Assignment{
 		Uid: "2-17", Incarnation: &logv1.Incarnation{Generation: 3, Index: 41}, Revision: 53,
 		Run: true, RunGeneration: 10, SpecGeneration: 20, Lease: shortLease.class, LeaseMs: shortLease.ms,
-		Spec: &logv1.VMSpec{StopGraceMs: grace / milli, MemoryMib: 512},
+		Spec: &blixardv1.VMSpec{StopGrace: blixardv1.Milliseconds(grace / milli), MemoryBytes: 512 << 20},
 	}
 	return &rig{
 		Unit: u, t: t, now: 1000 * second, host: shim.Host{ID: "h", Generation: 9, Epoch: 6},

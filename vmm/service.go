@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -27,8 +28,8 @@ type Sockets struct {
 
 // replica is the state of the live instance as a replica.
 type replica struct {
-	check       *logv1.Health // of the spec that the instance was started with
-	hadListened bool          // an earlier instance has listened
+	check       *blixardv1.Health // of the spec that the instance was started with
+	hadListened bool              // an earlier instance has listened
 	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
 	snapshotResumes bool
 
@@ -115,8 +116,8 @@ func isBootOverdue(u *Unit, now int64) bool {
 	return u.isBooting() && !u.waitsUntil(now, r.bootingSince+bootOverdueAfter)
 }
 
-func publishedPorts(spec *logv1.VMSpec) (list []*logv1.PortForward) {
-	for _, i := range spec.GetNetworks() {
+func publishedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
+	for _, i := range spec.NetworkInterfaces() {
 		list = append(list, i.Ports...)
 	}
 	return list
@@ -138,7 +139,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 		r.nextInspectAt = now + slowInspectInterval
 	}
 	failed := d.Err != ""
-	if failed && u.Want.GetSpec().GetImage().GetProgram() != nil { // this guest has an agent, which will respond later
+	if failed && u.Want.GetSpec().GetBoot().GetProgram() != nil { // this guest has an agent, which will respond later
 		return
 	}
 	r.idle = r.confirmedAt != 0 && (d.Sockets.Connections == 0 || mutant.On("ConnectionsAreCut")) && (!failed || now-r.confirmedAt >= shortWithdrawal)
@@ -148,7 +149,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 	published := publishedPorts(u.Want.GetSpec())
 	r.upAt = cmp.Or(r.upAt, now)
 	r.listens = r.listens || slices.ContainsFunc(d.Sockets.Listening, func(port uint16) bool {
-		return len(published) == 0 || slices.ContainsFunc(published, func(p *logv1.PortForward) bool { return uint32(port)-p.GuestPort < max(p.Count, 1) })
+		return len(published) == 0 || slices.ContainsFunc(published, func(p *blixardv1.PortForward) bool { return uint32(port)-p.GuestPort < max(p.Count, 1) })
 	})
 }
 
@@ -157,10 +158,10 @@ func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	r := &u.replica
 	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
 	mayResume := wasResumed || u.isMigratingOut() || r.snapshotResumes && (!u.Seen.DiskFull || u.pendingVerb == Snapshot)
-	if !u.isReplica() || len(u.Want.Spec.Networks) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !mayResume {
+	if !u.isReplica() || len(u.Want.Spec.NetworkInterfaces()) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !mayResume {
 		return nil, false
 	}
-	limit := int64(u.Want.Spec.StopGraceMs) * milli
+	limit := int64(u.Want.Spec.StopGraceMs()) * milli
 	if order := u.stopOrder(); order != nil {
 		limit = int64(order.GetStopGraceMs()) * milli
 	}

@@ -4,12 +4,13 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // replicaRig returns a running replica whose first inspection is pending.
-func replicaRig(t *testing.T, ports ...*logv1.PortForward) *rig {
+func replicaRig(t *testing.T, ports ...*blixardv1.PortForward) *rig {
 	r := runningRig(t)
-	r.Want.Spec.Service, r.Want.Spec.Networks, r.Want.Interfaces = "web", []*logv1.Interface{{Ports: ports}}, []*logv1.InterfaceConfig{{}}
+	r.Want.Spec.Service, r.Want.Spec.Interfaces, r.Want.Interfaces = "web", []*blixardv1.Interface{{Ports: ports}}, []*logv1.InterfaceConfig{{}}
 	r.wantOrders(Probe)
 	return r
 }
@@ -24,7 +25,7 @@ func (r *rig) wantReplica(state string) {
 }
 
 func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
-	r := replicaRig(t, &logv1.PortForward{GuestPort: 80})
+	r := replicaRig(t, &blixardv1.PortForward{GuestPort: 80})
 	r.wantReplica("STARTING")
 	r.reportSockets(0, 22)
 	r.wantOrdersAfter(inspectInterval, Probe)
@@ -118,9 +119,9 @@ func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 
 // Seed 1108315: the guest ignored its stop signal, and stayed withdrawn permanently.
 func TestStopIsCompletedAfterItsRestartIsSuperseded(t *testing.T) {
-	for _, policy := range []logv1.RestartPolicy{logv1.RestartPolicy_RESTART_POLICY_ALWAYS, logv1.RestartPolicy_RESTART_POLICY_NEVER} {
+	for _, policy := range []blixardv1.RestartPolicy{blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, blixardv1.RestartPolicy_RESTART_POLICY_NEVER} {
 		r := runningRig(t)
-		r.Want.Spec.Restart, r.Want.RestartWhenBuilt = policy, true
+		r.Want.Spec.RestartPolicy, r.Want.RestartWhenBuilt = policy, true
 		r.updateSpec()
 		r.wantOrders(Build)
 		r.finishOrder(Build, "")

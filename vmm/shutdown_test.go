@@ -9,7 +9,7 @@ import (
 func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
 	runCases(t, map[string]bool{"guest powers off": false, "guest ignores the button": true}, func(t *testing.T, ignored bool) {
 		r := runningRig(t)
-		r.Want.Spec.Restart = restartNever
+		r.Want.Spec.RestartPolicy = restartNever
 		r.shutdownAt = r.now
 		wantEqual(t, r.wantOrders(Stop).Shutdown, true)
 		r.wantStatus(stopping, HostShutdown, "asked to power off")
@@ -33,7 +33,7 @@ func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
 
 func TestVMStartsAfterRebootUnderAnyPolicy(t *testing.T) {
 	r := adoptedRig(t)
-	r.Want.Spec.Restart = restartNever
+	r.Want.Spec.RestartPolicy = restartNever
 	r.endGuest(crash)
 	r.report.Shutdown = true
 	r.wantOrders(Build)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -19,13 +19,13 @@ import (
 func SuitsTemplate(a Action) bool {
 	s := a.Assignment.GetSpec()
 	switch {
-	case a.Verb != Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU:
+	case a.Verb != Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != blixardv1.Hypervisor_HYPERVISOR_QEMU:
 		return false
-	case s.GetTemplate() == logv1.TemplateUse_TEMPLATE_USE_OFF:
+	case s.GetTemplate() == blixardv1.TemplateUse_TEMPLATE_USE_OFF:
 		return false
 	}
-	return s.GetImage().GetProgram() != nil && s.GetImage().GetCmdline() == "" &&
-		len(s.Shares)+len(s.Devices) == 0 && s.Machine != logv1.Machine_MACHINE_Q35
+	return s.GetBoot().GetProgram() != nil && s.GetBoot().GetCmdline() == "" &&
+		len(s.AttachedShares())+len(s.Devices) == 0 && s.Machine != blixardv1.Machine_MACHINE_Q35
 }
 
 // TemplateKey has everything that the memory of a template depends on.

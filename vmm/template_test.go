@@ -5,26 +5,27 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
-	for name, change := range map[string]func(*Action, *logv1.VMSpec){
-		"":          func(*Action, *logv1.VMSpec) {},
-		"migration": func(a *Action, _ *logv1.VMSpec) { a.Verb = Receive },
-		"restore":   func(a *Action, _ *logv1.VMSpec) { a.Restore = &logv1.RestoreFrom{} },
-		"paused":    func(a *Action, _ *logv1.VMSpec) { a.Assignment.Paused = true },
-		"hypervisor": func(a *Action, _ *logv1.VMSpec) {
-			a.Assignment.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	for name, change := range map[string]func(*Action, *blixardv1.VMSpec){
+		"":          func(*Action, *blixardv1.VMSpec) {},
+		"migration": func(a *Action, _ *blixardv1.VMSpec) { a.Verb = Receive },
+		"restore":   func(a *Action, _ *blixardv1.VMSpec) { a.Restore = &logv1.RestoreFrom{} },
+		"paused":    func(a *Action, _ *blixardv1.VMSpec) { a.Assignment.Paused = true },
+		"hypervisor": func(a *Action, _ *blixardv1.VMSpec) {
+			a.Assignment.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 		},
-		"off":        func(_ *Action, s *logv1.VMSpec) { s.Template = logv1.TemplateUse_TEMPLATE_USE_OFF },
-		"own kernel": func(_ *Action, s *logv1.VMSpec) { s.GetImage().Program = nil },
-		"arguments":  func(_ *Action, s *logv1.VMSpec) { s.GetImage().Cmdline = "quiet" },
-		"share":      func(_ *Action, s *logv1.VMSpec) { s.Shares = []*logv1.Share{{}} },
-		"device":     func(_ *Action, s *logv1.VMSpec) { s.Devices = slices.Grow(s.Devices, 1)[:1] },
-		"q35":        func(_ *Action, s *logv1.VMSpec) { s.Machine = logv1.Machine_MACHINE_Q35 },
+		"off":        func(_ *Action, s *blixardv1.VMSpec) { s.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF },
+		"own kernel": func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Program = nil },
+		"arguments":  func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "quiet" },
+		"share":      func(_ *Action, s *blixardv1.VMSpec) { s.Shares = []*blixardv1.Share{{}} },
+		"device":     func(_ *Action, s *blixardv1.VMSpec) { s.Devices = slices.Grow(s.Devices, 1)[:1] },
+		"q35":        func(_ *Action, s *blixardv1.VMSpec) { s.Machine = blixardv1.Machine_MACHINE_Q35 },
 	} {
-		s := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Program: &logv1.Program{}}}}
-		a := Action{Verb: Start, Assignment: &logv1.Assignment{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Spec: s}}
+		s := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Program: &blixardv1.Program{}}}}
+		a := Action{Verb: Start, Assignment: &logv1.Assignment{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Spec: s}}
 		if change(&a, s); SuitsTemplate(a) != (name == "") {
 			t.Errorf("%q: Suits is %t", name, SuitsTemplate(a))
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Only admins may change a VM that reaches its host. This file has the changes that arrive at such a VM
@@ -95,8 +96,8 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 
 // isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
 func isGuardedSecret(s Records, name string) bool {
-	uses := func(spec *logv1.VMSpec) bool {
-		return slices.ContainsFunc(spec.GetSecrets(), func(m *logv1.SecretMount) bool { return m.Secret == name })
+	uses := func(spec *blixardv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == name })
 	}
 	return anyGuarded(s, s.Usage().OfSecret(name), func(vm *logv1.VM) bool {
 		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
@@ -155,7 +156,7 @@ func isGuardedImage(s Records, image *logv1.ArtifactRecord, name string) bool {
 		}
 	}
 	return image != nil && anyGuarded(s, s.Usage().OfArtifact(image.Digest), func(vm *logv1.VM) bool {
-		return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), func(a *logv1.Artifact) bool { return a.GetDigest() == image.Digest })
+		return slices.ContainsFunc(record.SpecArtifacts(vm.Spec), func(a *blixardv1.ImageRef) bool { return a.GetDigest() == image.Digest })
 	})
 }
 
@@ -176,8 +177,8 @@ func changesProgram(old, next *logv1.ContainerConfig) bool {
 }
 
 // oversteps reports whether a spec writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
-func oversteps(s Records, spec, old *logv1.VMSpec) bool {
-	if slices.ContainsFunc(spec.GetVolumes(), func(m *logv1.VolumeMount) bool {
+func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
+	if slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool {
 		return !m.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, m.GetVolume())
 	}) {
 		return true
@@ -188,13 +189,13 @@ func oversteps(s Records, spec, old *logv1.VMSpec) bool {
 }
 
 // probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
-func probesElsewhere(spec *logv1.VMSpec) bool {
+func probesElsewhere(spec *blixardv1.VMSpec) bool {
 	h := spec.GetHealth()
 	a, err := netip.ParseAddr(h.GetTcp().GetHost() + h.GetHttp().GetHost())
 	if err != nil || a.IsLoopback() || a.IsUnspecified() {
 		return false
 	}
-	return !a.IsGlobalUnicast() || !slices.ContainsFunc(spec.Networks, func(i *logv1.Interface) bool {
+	return !a.IsGlobalUnicast() || !slices.ContainsFunc(spec.NetworkInterfaces(), func(i *blixardv1.Interface) bool {
 		address, _, _ := strings.Cut(i.GetAddress(), "/")
 		return address == a.String()
 	})

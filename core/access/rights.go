@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -67,13 +68,13 @@ func RightFor(s Records, cmd *logv1.Command) Right {
 
 // RightForAdmin returns the right for an operation alone. The affected VMs can only add ReachHost, which each admin has.
 func RightForAdmin(s Records, cmd *logv1.Command) Right {
-	editing := func(specs ...*logv1.VMSpec) Right {
+	editing := func(specs ...*blixardv1.VMSpec) Right {
 		if slices.ContainsFunc(specs, vmspec.ReachesHost) && !mutant.On("EditorReachesHost") {
 			return ReachHost
 		}
 		return Edit
 	}
-	specOf := func(vm string) *logv1.VMSpec { return s.VM(vm).GetSpec() }
+	specOf := func(vm string) *blixardv1.VMSpec { return s.VM(vm).GetSpec() }
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_AddNode:
 		return Join
@@ -103,7 +104,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	case *logv1.Command_BuildVm:
 		return ReachHost
 	case *logv1.Command_RollbackVm:
-		specs := []*logv1.VMSpec{specOf(op.RollbackVm.GetName())}
+		specs := []*blixardv1.VMSpec{specOf(op.RollbackVm.GetName())}
 		for _, g := range s.History(op.RollbackVm.GetName()) {
 			specs = append(specs, g.Spec)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -65,7 +66,7 @@ func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
 }
 
 // CheckSpec returns an error if a spec names a secret that does not exist.
-func (s SecretSite) CheckSpec(spec *logv1.VMSpec) *logv1.Error {
+func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
 	for i, m := range spec.GetSecrets() {
 		if s.Secret(m.Secret) == nil {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)

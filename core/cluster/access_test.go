@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -67,7 +68,7 @@ func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
 func TestOnlyAdminsReachTheHost(t *testing.T) {
 	s := singleNodeScene(t)
 	editor := s.newUser("ann", logv1.Role_ROLE_EDITOR)
-	program := &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sh"}}}}
+	program := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/sh"}}}}
 	s.request(&logv1.CreateVMOp{Name: "shell", Spec: program})
 	commands := []*logv1.Command{
 		{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "shell", Merge: true, Fields: []string{"process.env"}}}},
@@ -75,9 +76,9 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 		{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "shell"}}},
 		{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "shell", NewDisks: []string{"data"}}}},
 	}
-	for _, spec := range []*logv1.VMSpec{
-		program, {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{}}}, {Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
-		{Shares: []*logv1.Share{{}}}, {Devices: []*logv1.DeviceRequest{{}}},
+	for _, spec := range []*blixardv1.VMSpec{
+		program, {Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}, {Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}},
+		{Shares: []*blixardv1.Share{{}}}, {Devices: []*blixardv1.DeviceRequest{{}}},
 	} {
 		commands = append(commands,
 			&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}},
@@ -88,7 +89,7 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 			t.Errorf("%v: %v", cmd, err)
 		}
 	}
-	image := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}
+	image := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{}}}
 	if err := s.AllowedCommand(&logv1.Command{Credential: editor, Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: image}}}); err != nil {
 		t.Error(err)
 	}
@@ -233,7 +234,7 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 
 func TestEachOperationRequiresItsRight(t *testing.T) {
 	s := resourcesScene(t)
-	share := specWithShares(&logv1.Share{Tag: "srv", Source: "/srv"})
+	share := specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"})
 	s.runVM("shares", imageSpec())
 	s.takeSnapshot("before", "shares")
 	s.accept(updateCmd("shares", share))

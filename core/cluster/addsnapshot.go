@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -60,11 +61,11 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 }
 
 // whyNoUpload returns why no snapshot can have a spec, or "".
-func whyNoUpload(spec *logv1.VMSpec) string {
+func whyNoUpload(spec *blixardv1.VMSpec) string {
 	switch why := vmspec.WhyNoSnapshot(spec); {
 	case why != "":
 		return why
-	case spec.GetImage() == nil:
+	case spec.GetBoot() == nil:
 		return text.NotAnImageVM.With()
 	case len(spec.Devices) > 0:
 		return text.DevicesKeepState.With()
@@ -74,7 +75,7 @@ func whyNoUpload(spec *logv1.VMSpec) string {
 
 // hostForUpload returns a host for an uploaded snapshot, or a refusal. The host needs the snapshot's
 // hypervisor version, and space for the snapshot and one clone.
-func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Node, *logv1.Response) {
+func (s *State) hostForUpload(spec *blixardv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Node, *logv1.Response) {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	what := hypervisor.NameOf(op.Hypervisor) + " " + op.Version
 	has := func(n *logv1.Node) bool {
@@ -94,7 +95,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 	}
 	spec = clone(spec)
 	spec.Hypervisor = op.Hypervisor
-	for _, n := range spec.Networks {
+	for _, n := range spec.NetworkInterfaces() {
 		n.Ports = nil // clones get no ports either
 	}
 	n := s.specNeed(spec)

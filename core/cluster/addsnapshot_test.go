@@ -6,10 +6,11 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (s *scene) startUpload(change func(*logv1.AddSnapshotOp)) *logv1.Response {
-	op := &logv1.AddSnapshotOp{Name: "s", Vm: "web", Spec: clone(s.VM("web").Spec), Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}
+	op := &logv1.AddSnapshotOp{Name: "s", Vm: "web", Spec: clone(s.VM("web").Spec), Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}
 	change(op)
 	return s.request(op)
 }
@@ -122,12 +123,12 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
 		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", s.Node(1).Name },
 		"no node":                              func(op *logv1.AddSnapshotOp) { op.Host = "nobody" },
-		"the VM uses volumes":                  func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*logv1.VolumeMount{{Volume: "v"}} },
-		"has enough disk space":                func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Disks[0].SizeMib = 1 << 25 },
+		"the VM uses volumes":                  func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: "v"}} },
+		"has enough disk space":                func(op *logv1.AddSnapshotOp) { op.Spec.GetBoot().Disks[0].SizeBytes = (1 << 25) * blixardv1.MiB },
 		"MiB of free disk space": func(op *logv1.AddSnapshotOp) {
-			op.Spec.GetImage().Disks[0].SizeMib, op.Host = 1<<25, s.Node(1).Name
+			op.Spec.GetBoot().Disks[0].SizeBytes, op.Host = (1<<25)*blixardv1.MiB, s.Node(1).Name
 		},
-		"does not have the file": func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Kernel.Digest = strings.Repeat("b", 64) },
+		"does not have the file": func(op *logv1.AddSnapshotOp) { op.Spec.GetBoot().Kernel.Digest = strings.Repeat("b", 64) },
 	} {
 		if r := s.startUpload(change); r.Error == nil || !strings.Contains(r.Error.Message, word) {
 			t.Errorf("%q: %v", word, r.Error)
@@ -138,8 +139,8 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 	}
 }
 
-func uploadOp(name, host string, spec *logv1.VMSpec) *logv1.AddSnapshotOp {
-	return &logv1.AddSnapshotOp{Name: name, Host: host, Vm: "web", Spec: spec, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "8.2"}
+func uploadOp(name, host string, spec *blixardv1.VMSpec) *logv1.AddSnapshotOp {
+	return &logv1.AddSnapshotOp{Name: name, Host: host, Vm: "web", Spec: spec, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: "8.2"}
 }
 
 func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
@@ -148,7 +149,7 @@ func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
 		p := s.accept(uploadOp("snap", "bee", snapshotSpec())).GetSnapshot()
 		wantProto(t, p, &logv1.VMSnapshot{
 			Name: "snap", Uid: s.newUID(), Vm: "web", Spec: s.withDefaults(snapshotSpec()), NodeId: s.id("bee"), Node: "bee", State: snapCreating,
-			Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+			Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotOrdered", "", "bee", text.SnapshotUploading.With("snap", "web")})
 		s.wantKeepList("bee", p.Uid)
@@ -170,7 +171,7 @@ func TestUploadRefusals(t *testing.T) {
 	s.refuseInvalid(&logv1.AddSnapshotOp{Name: "snap", Vm: "-", Spec: imageSpec()}, "name")
 	s.refuse(uploadOp("ordered", "", imageSpec()), codeExists, text.SnapshotExists, "ordered")
 	s.refuse(uploadOp("snap", "cat", imageSpec()), codeNotFound, text.NodeNotFound, "cat")
-	for spec, why := range map[*logv1.VMSpec]*text.Template{
+	for spec, why := range map[*blixardv1.VMSpec]*text.Template{
 		specWithVolumes("data"): text.VolumeSnapshots, withDevices(imageSpec(), "gpu"): text.DevicesKeepState,
 		specOf(t, `{"process":{"argv":["/bin/true"]}}`): text.NotAnImageVM,
 	} {
@@ -196,7 +197,7 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 		s.refuse(uploadOp("snap", "ant", imageSpec()), codePrecondition, text.MemoryNeedsHypervisor, "QEMU 8.2", "ant")
 
 		spec := snapshotSpec()
-		spec.Networks = []*logv1.Interface{defaultInterface(8080)}
+		spec.Interfaces = []*blixardv1.Interface{defaultInterface(8080)}
 		s.runVM("web", onHost("bee", clone(spec))) // a clone does not need the port
 		op := uploadOp("snap", host, spec)
 		if s.setFreeDisk("bee", 182); host == "" {
@@ -212,7 +213,7 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 func TestUploadNeedsAHostOnWhichItsHypervisorWorks(t *testing.T) {
 	s := equippedScene(t)
 	op := uploadOp("snap", "", imageSpec())
-	op.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	op.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	for _, host := range []uint64{s.id("ant"), s.id("bee")} {
 		s.changeFacts(s.nameOf(host), fields{
 			"Kvm.Usable":  host == s.id("bee"), // QEMU would also run without KVM

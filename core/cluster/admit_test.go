@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 var asStopped = fields{"Phase": vmStopped}
@@ -32,7 +33,9 @@ func (s *scene) wantReserved(host string, vcpus, memoryMiB int) {
 }
 
 // fillHost runs a VM on ant that leaves 192 MiB of memory.
-func (s *scene) fillHost() { s.runVM("big", statelessSpec(onlyOn("ant"), fields{"MemoryMib": 8000})) }
+func (s *scene) fillHost() {
+	s.runVM("big", statelessSpec(onlyOn("ant"), fields{"MemoryBytes": 8000 << 20}))
+}
 
 func (s *scene) refuseOnFullHost(op proto.Message) {
 	s.t.Helper()
@@ -40,7 +43,7 @@ func (s *scene) refuseOnFullHost(op proto.Message) {
 	s.refuse(op, codePrecondition, text.StartDoesNotFit, "ant", "web", why)
 }
 
-var neverRestart = fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
+var neverRestart = fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER}
 
 func TestVMIsDeallocatedOnlyAfterItsHostConfirmsTheStop(t *testing.T) {
 	s := webScene(t, forwardingSpec(8080))
@@ -98,7 +101,7 @@ func TestEachStartIsAdmitted(t *testing.T) {
 		roomy.wantReserved("ant", 3, 300)
 		wantEqual(t, roomy.assigned("ant", "web").Run, true)
 	}
-	s.accept(updateCmd("web", statelessSpec(neverRestart, fields{"MemoryMib": 100})))
+	s.accept(updateCmd("web", statelessSpec(neverRestart, fields{"MemoryBytes": 100 << 20})))
 	s.wantReserved("ant", 3, 8000)
 	s.accept(startOp("web"))
 	s.wantReserved("ant", 6, 8100)
@@ -127,7 +130,7 @@ func TestClusterRestoreStartsNoFinishedVM(t *testing.T) {
 
 func TestStoppedVMReleasesPublishedPortsAndKeepsItsAddress(t *testing.T) {
 	s := webScene(t, publishedSpec(tcpPort(8080)))
-	const field = "spec.networks[0].ports[0]"
+	const field = "spec.interfaces[0].ports[0]"
 	address := s.VM("web").Attachments[0].Address
 	s.accept(&logv1.CreateVMOp{Name: "idle", Spec: publishedSpec(tcpPort(8080)), Stopped: true})
 	s.refuseField(startOp("idle"), codePrecondition, field, text.PortIsPublished, "8080/tcp", "web")
@@ -173,13 +176,13 @@ func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 func TestStoppedContainerReservesNoDiskSpace(t *testing.T) {
 	s := containerScene(t)
 	s.keepsWrittenSpecs = false
-	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
+	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 2000 << 20})
 	s.runVM("app", spec)
 	s.stopVM("app")
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 0})
 	s.setFreeDisk("ant", 202)
 	s.refuse(startOp("app"), codePrecondition, text.StartDoesNotFit, "ant", "app", text.HostDisk.With(202, 203, ""))
-	s.accept(updateCmd("app", edited(spec, fields{"MemoryMib": 400})))
+	s.accept(updateCmd("app", edited(spec, fields{"MemoryBytes": 400 << 20})))
 	s.setFreeDisk("ant", 203)
 	s.accept(startOp("app"))
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 203})
@@ -208,7 +211,7 @@ func TestRestoreKeepsVolumeIfOneOfItsVMsIsFound(t *testing.T) {
 }
 
 func TestUpdateStartsFinishedVMOnlyWithANewPolicy(t *testing.T) {
-	onFailure := fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, "MaxRestarts": 2}
+	onFailure := fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, "MaxRestarts": 2}
 	s := webScene(t, statelessSpec(onFailure))
 	s.finishVM("web")
 	s.fillHost()

@@ -15,12 +15,13 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func createOp(name string, memory uint64, policy logv1.OnHostLoss) *logv1.Command {
-	return &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
-		MemoryMib: memory, OnHostLoss: policy,
-		Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
+func createOp(name string, memory uint64, policy blixardv1.OnHostLoss) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &blixardv1.VMSpec{
+		MemoryBytes: memory * blixardv1.MiB, OnHostLoss: policy,
+		Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}},
 	}}}}
 }
 
@@ -68,10 +69,10 @@ func (s *scene) randomStep(t *rapid.T) {
 	released := ""
 	switch kind := rapid.SampledFrom([]string{"create", "create", "delete", "power", "report", "removed", "fence", "stale fence", "long fence", "off fence", "confirm off", "boot", "reboot", "suspect", "cordon", "drain", "drain", "restore", "add", "remove node", "lose node", "retry", "migrate", "migrate", "move", "move", "move", "move", "cancel", "switch", "switch"}).Draw(t, "kind"); kind {
 	case "create":
-		policy := rapid.SampledFrom([]logv1.OnHostLoss{1, 2}).Draw(t, "policy")
+		policy := rapid.SampledFrom([]blixardv1.OnHostLoss{1, 2}).Draw(t, "policy")
 		cmd := createOp(name, rapid.Uint64Range(32, 2000).Draw(t, "memory"), policy)
 		if rapid.Bool().Draw(t, "image") {
-			cmd.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: aKernel}}
+			cmd.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: aKernel}}
 		}
 		s.request(cmd)
 	case "migrate", "move", "cancel", "switch":
@@ -425,10 +426,10 @@ func BenchmarkPlace(b *testing.B) {
 
 // A VM with delete_after_end is deleted when it is stopped, or ends without a restart.
 func TestDeleteAfterEnd(t *testing.T) {
-	const never, onFailure = logv1.RestartPolicy_RESTART_POLICY_NEVER, logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	const never, onFailure = blixardv1.RestartPolicy_RESTART_POLICY_NEVER, blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	for _, test := range []struct {
 		name    string
-		restart logv1.RestartPolicy
+		restart blixardv1.RestartPolicy
 		stop    bool
 		change  func(*logv1.Observation)
 		deleted bool
@@ -442,8 +443,8 @@ func TestDeleteAfterEnd(t *testing.T) {
 		{"its host knows of an older assignment", never, false, func(o *logv1.Observation) { o.AssignmentRevision-- }, false},
 	} {
 		s := smallHostsScene(t, "n1")
-		op := createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)
-		op.GetCreateVm().Spec.Restart, op.GetCreateVm().Spec.DeleteAfterEnd = test.restart, true
+		op := createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)
+		op.GetCreateVm().Spec.RestartPolicy, op.GetCreateVm().Spec.DeleteAfterEnd = test.restart, true
 		s.request(op)
 		if test.stop {
 			s.request(&logv1.PowerOp{Name: "a"})

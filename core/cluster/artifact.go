@@ -8,11 +8,12 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
-func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
+func (s *State) checkArtifacts(list []*blixardv1.ImageRef) *logv1.Response {
 	for _, a := range list {
 		if s.Artifact(a.Digest) == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ArtifactMissing, a.Digest)
@@ -23,25 +24,25 @@ func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
 
 // checkImages refuses a spec that needs an artifact that the cluster doesn't have, or has
 // a disk that is smaller than its image.
-func (s *State) checkImages(spec *logv1.VMSpec) *logv1.Response {
+func (s *State) checkImages(spec *blixardv1.VMSpec) *logv1.Response {
 	if resp := s.checkArtifacts(record.SpecArtifacts(spec)); resp != nil {
 		return resp
 	}
-	for i, d := range spec.GetImage().GetDisks() {
-		if least := s.sourceDiskMiB(d); d.SizeMib != 0 && d.SizeMib < least {
-			return &logv1.Response{Error: invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskBelowImage, d.Name, d.SizeMib, least)}
+	for i, d := range spec.GetBoot().GetDisks() {
+		if least := s.sourceDiskMiB(d); d.SizeMiB() != 0 && d.SizeMiB() < least {
+			return &logv1.Response{Error: invalidField(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskBelowImage, d.Name, d.SizeMiB(), least)}
 		}
 	}
 	return nil
 }
 
 // sourceDiskMiB returns the virtual size of a disk's source image, or 0 without a source.
-func (s *State) sourceDiskMiB(d *logv1.Disk) uint64 {
-	return (max(d.GetSource().GetSize(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes()) + 1<<20 - 1) >> 20
+func (s *State) sourceDiskMiB(d *blixardv1.Disk) uint64 {
+	return (max(d.GetSource().GetSizeBytes(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes()) + 1<<20 - 1) >> 20
 }
 
 // addReferences adds sign (+1 or -1) to the reference count of each artifact.
-func (tx *tx) addReferences(list []*logv1.Artifact, sign int) {
+func (tx *tx) addReferences(list []*blixardv1.ImageRef, sign int) {
 	for _, a := range list {
 		old := tx.Artifact(a.Digest)
 		if old == nil || mutant.On("NeedUncounted") && sign > 0 && old.References > 0 {

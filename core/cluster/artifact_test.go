@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // An artifact is collected after an hour, unless it has a name or a VM uses it.
@@ -19,8 +20,8 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 		s.request(&logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID})
 	}
 	s.request(&logv1.TagOp{Digest: digest(1), Name: "kernel"})
-	vm := createOp("web", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
-	vm.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: &logv1.Artifact{Digest: digest(2), Size: 1}}}
+	vm := createOp("web", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
+	vm.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: &blixardv1.ImageRef{Digest: digest(2), SizeBytes: 1}}}
 	s.accept(vm)
 	has := func() (list string) {
 		for i := range 3 {
@@ -66,19 +67,19 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 func TestDiskSizeFromImage(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
-	image := &logv1.Artifact{Digest: strings.Repeat("7", 64), Size: 1 << 20}
-	for _, a := range []*logv1.AnnounceOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.Size, NodeId: FirstID, DiskBytes: 5 << 30}} {
+	image := &blixardv1.ImageRef{Digest: strings.Repeat("7", 64), SizeBytes: 1 << 20}
+	for _, a := range []*logv1.AnnounceOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.SizeBytes, NodeId: FirstID, DiskBytes: 5 << 30}} {
 		s.request(a)
 	}
 	create := func(name string, mib uint64) *logv1.Response {
-		return s.request(&logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{
-			Kernel: aKernel, Disks: []*logv1.Disk{{Name: "root", Source: image, SizeMib: mib}},
+		return s.request(&logv1.CreateVMOp{Name: name, Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
+			Kernel: aKernel, Disks: []*blixardv1.Disk{{Name: "root", Source: image, SizeBytes: mib * blixardv1.MiB}},
 		}}}})
 	}
-	if r := create("web", 0); r.GetError() != nil || r.GetVm().GetSpec().GetImage().GetDisks()[0].SizeMib != 5<<10 {
+	if r := create("web", 0); r.GetError() != nil || r.GetVm().GetSpec().GetBoot().GetDisks()[0].SizeMiB() != 5<<10 {
 		t.Errorf("without a size: %v", r)
 	}
-	if r := create("small", 100); r.GetError().GetField() != "spec.image.disks[0].size_mib" {
+	if r := create("small", 100); r.GetError().GetField() != "spec.boot.disks[0].size_bytes" {
 		t.Errorf("with too small a size: %v", r)
 	}
 }
@@ -136,37 +137,37 @@ func TestArtifactsAreCollectedInTheOrderOfTheirLastUse(t *testing.T) {
 
 func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 	s := equippedScene(t)
-	spec := specWithDisks(&logv1.Disk{Name: "blank", SizeMib: 1}, &logv1.Disk{Name: "root", Source: fileNamed("3")})
-	spec.GetImage().Kernel, spec.GetImage().Initrd = fileNamed("1"), fileNamed("2")
+	spec := specWithDisks(&blixardv1.Disk{Name: "blank", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "root", Source: fileNamed("3")})
+	spec.GetBoot().Kernel, spec.GetBoot().Initrd = fileNamed("1"), fileNamed("2")
 	s.runVM("web", imageSpec())
 	for _, digit := range []string{"1", "2", "3"} {
 		s.refuse(updateCmd("web", spec), codePrecondition, text.ArtifactMissing, fileNamed(digit).Digest)
 		s.addFile(digit)
 	}
-	root := spec.GetImage().Disks[1]
-	root.Source, root.SizeMib = &logv1.Artifact{Digest: fileNamed("4").Digest, Size: 9}, 1
+	root := spec.GetBoot().Disks[1]
+	root.Source, root.SizeBytes = &blixardv1.ImageRef{Digest: fileNamed("4").Digest, SizeBytes: 9}, 1<<20
 	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.id("ant")})
-	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.image.disks[1].size_mib", text.DiskBelowImage, "root", 1, 3)
-	root.SizeMib = 3
+	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskBelowImage, "root", 1, 3)
+	root.SizeBytes = 3 << 20
 	s.accept(updateCmd("web", spec))
-	wantEqual(t, s.sourceDiskMiB(&logv1.Disk{Source: &logv1.Artifact{Size: 3<<20 + 1}}), 4)
+	wantEqual(t, s.sourceDiskMiB(&blixardv1.Disk{Source: &blixardv1.ImageRef{SizeBytes: 3<<20 + 1}}), 4)
 }
 
 func TestRepeatedUploadRestartsTheHourOfAnUnusedArtifact(t *testing.T) {
 	s := equippedScene(t)
 	s.now += uint64(59 * time.Minute)
-	s.accept(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})
+	s.accept(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
 	s.collectAfter(s.now + uint64(time.Hour))
 	s.wantRemoved(logv1.Kind_KIND_IMAGE, "", aKernel.Digest)
 }
 
 // fileNamed returns an artifact whose digest repeats a hexadecimal digit.
-func fileNamed(digit string) *logv1.Artifact {
-	return &logv1.Artifact{Digest: strings.Repeat(digit, 64), Size: 3 << 20}
+func fileNamed(digit string) *blixardv1.ImageRef {
+	return &blixardv1.ImageRef{Digest: strings.Repeat(digit, 64), SizeBytes: 3 << 20}
 }
 
-func (s *scene) addFile(digit string) *logv1.Artifact {
+func (s *scene) addFile(digit string) *blixardv1.ImageRef {
 	a := fileNamed(digit)
-	s.accept(&logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: s.id("ant")})
+	s.accept(&logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: s.id("ant")})
 	return a
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
@@ -74,7 +75,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 }
 
 // artifactSources returns the addresses from which each artifact can be fetched.
-func (s *State) artifactSources(artifacts []*logv1.Artifact) (list []*logv1.ArtifactSource) {
+func (s *State) artifactSources(artifacts []*blixardv1.ImageRef) (list []*logv1.ArtifactSource) {
 	for _, art := range artifacts {
 		src := &logv1.ArtifactSource{Artifact: art}
 		for _, id := range s.Artifact(art.Digest).GetNodes() {

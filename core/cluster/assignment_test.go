@@ -4,12 +4,13 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.addVM("other", statelessSpec())
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.id("bee")})
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("bee")})
 	s.editVM("web", fields{"RunGeneration": 20, "Placement.Starts": 3, "SpecGeneration": 6, "Restore.Name": "monday", "Placement.Lease": leaseNone, "Placement.LeaseMs": 5})
 	vm := s.VM("web")
 	wantFields(t, s.assigned("ant", "web"), fields{
@@ -31,10 +32,10 @@ func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 
 func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
 	old := edited(systemSpec("old.img", "both.img"), fields{"OnHostLoss": replace})
-	old.GetNixos().Modules[0].Source = &logv1.NixosModule_File{File: aKernel}
+	old.GetNixos().Modules[0].Source = &blixardv1.NixosModule_File{File: aKernel}
 	s := webScene(t, old)
 	built := s.VM("web").Placement
-	s.accept(updateCmd("web", edited(systemSpec("both.img"), fields{"OnHostLoss": replace, "Vcpus": 2, "MemoryMib": 400})))
+	s.accept(updateCmd("web", edited(systemSpec("both.img"), fields{"OnHostLoss": replace, "Vcpus": 2, "MemoryBytes": 400 << 20})))
 	s.fence("ant", epochFenced)
 	s.wantVM("web", fields{"Placement.Vcpus": 3, "Placement.MemoryMib": 600, "Placement.DiskMib": built.DiskMib})
 	wantFields(t, s.assigned("bee", "web"), fields{
@@ -60,7 +61,7 @@ func TestAssignmentsIncludeLoadedVMWithoutUID(t *testing.T) {
 // Seed 1247050: the VM waited for the host of its disks, on which only its newest spec would have fit.
 func TestVMReturnsToItsDisksOnlyIfItsFallbackFits(t *testing.T) {
 	s := webScene(t, edited(systemSpec("a.img"), fields{"OnHostLoss": replace}))
-	s.accept(updateCmd("web", edited(systemSpec("a.img"), fields{"OnHostLoss": replace, "MemoryMib": 400})))
+	s.accept(updateCmd("web", edited(systemSpec("a.img"), fields{"OnHostLoss": replace, "MemoryBytes": 400 << 20})))
 	released := edited(s.VM("web"), fields{"Placement": nil})
 	for free, isBound := range map[uint64]bool{599: false, 600: true} {
 		s.editNode("ant", fields{"Host.Allocated.MemoryMib": s.NodeByName("ant").Host.Facts.Capacity.MemoryMib - free})

@@ -10,10 +10,11 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // fixedInterface returns an interface on the network lan. The addresses may be empty.
-func fixedInterface(address, mac string) *logv1.Interface {
+func fixedInterface(address, mac string) *blixardv1.Interface {
 	i := networkInterface("lan")
 	i.Address, i.Mac = address, mac
 	return i
@@ -35,7 +36,7 @@ func TestAssignmentConfiguresEachInterface(t *testing.T) {
 func TestUpdateReusesMatchingAttachment(t *testing.T) {
 	const address, mac = "10.1.2.2", "02:00:00:00:00:ab"
 	for _, c := range []struct {
-		from, to *logv1.Interface
+		from, to *blixardv1.Interface
 		reused   bool
 	}{
 		{fixedInterface("", ""), fixedInterface("", ""), true},
@@ -79,9 +80,9 @@ func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.request(createCmd("web", imageSpec(fixedInterface("10.1.2.8", ownMAC))))
 	s.request(createCmd("db", imageSpec(fixedInterface("10.1.2.9", otherMAC))))
-	refuse := func(i *logv1.Interface, code logv1.ErrorCode, field string, reason *text.Template, args ...any) {
+	refuse := func(i *blixardv1.Interface, code logv1.ErrorCode, field string, reason *text.Template, args ...any) {
 		t.Helper()
-		s.refuseField(updateCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), i)), code, "spec.networks[1]."+field, reason, args...)
+		s.refuseField(updateCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), i)), code, "spec.interfaces[1]."+field, reason, args...)
 	}
 	own, other := text.OwnInterface.With(), text.TheVM.With("db")
 	refuse(networkInterface("wan"), codePrecondition, "network", text.SpecNetworkNotFound, "wan")
@@ -104,14 +105,14 @@ func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
 	s := equippedScene(t)
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.request(createCmd("web", imageSpec()))
-	derive := func(others ...*logv1.Interface) string {
-		spec := imageSpec(append([]*logv1.Interface{defaultInterface()}, others...)...)
+	derive := func(others ...*blixardv1.Interface) string {
+		spec := imageSpec(append([]*blixardv1.Interface{defaultInterface()}, others...)...)
 		return s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec, ValidateOnly: true}).GetVm().Attachments[0].Mac
 	}
 	mac := derive()
 	wantEqual(t, derive(fixedInterface("", mac)) == mac, false)
 	s.refuseField(updateCmd("web", imageSpec(fixedInterface("10.1.2.8", ""), fixedInterface("10.1.2.9", mac))), // the first has chosen already
-		codePrecondition, "spec.networks[1].mac", text.AddressInUse, mac, text.OwnInterface.With())
+		codePrecondition, "spec.interfaces[1].mac", text.AddressInUse, mac, text.OwnInterface.With())
 	s.request(createCmd("db", imageSpec(fixedInterface("", mac))))
 	wantEqual(t, derive() == mac, false)
 	s.deleteAndAck("db")
@@ -129,10 +130,10 @@ func TestLastAttachmentIsAccepted(t *testing.T) {
 }
 
 func TestHostPortsAreSortedAndUnique(t *testing.T) {
-	const tcp, udp = logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP
+	const tcp, udp = blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP
 	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
-	ports := []*logv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
-	wantList(t, record.HostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
+	ports := []*blixardv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
+	wantList(t, record.HostPorts(flakeSpec(&blixardv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
 	wantList(t, record.UnionPorts(want[1:], want[:2]), want...)
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -19,9 +20,9 @@ import (
 
 // resolveContainer returns spec with its container reference replaced by the image's files and a
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
-func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*logv1.VMSpec, *logv1.Response) {
-	c, old := spec.GetContainer(), s.VM(op.GetName())
-	was := record.WrittenSpec(old).GetContainer()
+func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (*blixardv1.VMSpec, *logv1.Response) {
+	c, old := spec.GetImage(), s.VM(op.GetName())
+	was := record.WrittenSpec(old).GetImage()
 	if c == nil && was != nil { // a plain spec could name another kernel
 		return nil, &logv1.Response{Error: invalidField("spec", text.KindChanged)}
 	} else if c == nil {
@@ -32,7 +33,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 		reference, _ := vmspec.ImageReference("", c.Reference)
 		image = s.Image(reference)
 	}
-	if i := old.GetSpec().GetImage(); i.GetProgram() != nil { // a restored backup has a plain spec
+	if i := old.GetSpec().GetBoot(); i.GetProgram() != nil { // a restored backup has a plain spec
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
 	}
 	if was != nil && was.Reference == c.Reference && !op.ResolveImage && !mutant.On("UpdateFollowsTag") {
@@ -40,20 +41,20 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, op *logv1.UpdateVMOp) (*log
 	}
 	switch {
 	case image.GetContainer() == nil:
-		return nil, refuseField("spec.container.reference", text.ContainerMissing, c.Reference)
+		return nil, refuseField("spec.image.reference", text.ContainerMissing, c.Reference)
 	case len(kernel) == 0:
-		return nil, refuseField("spec.container", text.GuestKernelMissing)
+		return nil, refuseField("spec.image", text.GuestKernelMissing)
 	}
-	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
+	next := vmspec.WithImage(spec, &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}, image.Container, kernel[0])
 	if old != nil {
 		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
 		change.Update(next)
 		if m := change.KeepVolumes(next, vmspec.VolumePaths(image.Container, c.Volumes...), op.DetachPaths, s.Volume); m != nil {
-			return nil, refuseField("spec.container.volumes", text.UnnamedVolumeUnused, m.Volume, m.MountPoint)
+			return nil, refuseField("spec.image.volumes", text.UnnamedVolumeUnused, m.Volume, m.MountPoint)
 		}
 	}
-	if len(next.GetImage().Program.Argv) == 0 {
-		return nil, refuseField("spec.container.args", text.ContainerHasNoCommand, c.Reference)
+	if len(next.GetBoot().Program.Argv) == 0 {
+		return nil, refuseField("spec.image.args", text.ContainerHasNoCommand, c.Reference)
 	}
 	if err := vmspec.ValidateVM("a", next); err != nil { // the values from the image are not validated yet
 		return nil, &logv1.Response{Error: err}

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -31,7 +32,7 @@ func (s *scene) addKernel() {
 
 func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	s := defaultSettingsScene(t)
-	if r := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "web"})); r.GetError().GetReason() != "ContainerMissing" {
+	if r := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "web"})); r.GetError().GetReason() != "ContainerMissing" {
 		t.Fatalf("an image that the cluster does not have: %v", r)
 	}
 	root := s.addFile("1")
@@ -39,20 +40,20 @@ func TestContainerImageIsLookedUpOnce(t *testing.T) {
 		References: []string{"web:latest"}, Entrypoint: []string{"/entry"}, Command: []string{"serve"}, Env: map[string]string{"A": "1", "B": "1"}, User: "www",
 	}
 	s.accept(&logv1.AddContainerOp{Digest: root.Digest, Container: config})
-	if r := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "docker.io/library/web"})); r.GetError().GetReason() != "GuestKernelMissing" {
+	if r := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "docker.io/library/web"})); r.GetError().GetReason() != "GuestKernelMissing" {
 		t.Fatalf("without a kernel: %v", r)
 	}
 	s.addKernel()
-	vm := s.request(createContainerCmd("web", &logv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}})).GetVm()
-	image := vm.GetSpec().GetImage()
+	vm := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}})).GetVm()
+	image := vm.GetSpec().GetBoot()
 	p := image.GetProgram()
 	if !slices.Equal(p.GetArgv(), []string{"/entry", "-v"}) || !maps.Equal(p.GetEnv(), map[string]string{"A": "1", "B": "2"}) || p.GetUser() != "www" {
 		t.Errorf("the program is %v", p)
 	}
-	if d := image.GetDisks(); len(d) != 2 || d[0].GetSource().GetDigest() != root.Digest || !d[0].ReadOnly || d[0].SizeMib != 3 || d[1].SizeMib != 20480 {
+	if d := image.GetDisks(); len(d) != 2 || d[0].GetSource().GetDigest() != root.Digest || !d[0].ReadOnly || d[0].SizeMiB() != 3 || d[1].SizeMiB() != 20480 {
 		t.Errorf("the disks are %v", image.GetDisks())
 	}
-	if !vmspec.WaitsForHost(vm.GetSpec()) || vm.GetWrittenSpec().GetContainer() == nil {
+	if !vmspec.WaitsForHost(vm.GetSpec()) || vm.GetWrittenSpec().GetImage() == nil {
 		t.Errorf("the VM is %v", vm)
 	}
 
@@ -61,11 +62,11 @@ func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	if refs := s.Artifact(root.Digest).Container.References; len(refs) != 0 {
 		t.Errorf("the old image is still named %v", refs)
 	}
-	r := s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
-	if spec := r.GetVm().GetSpec(); spec.GetVcpus() != 2 || spec.GetImage().GetDisks()[0].GetSource().GetDigest() != root.Digest {
+	r := s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
+	if spec := r.GetVm().GetSpec(); spec.GetVcpus() != 2 || spec.GetBoot().GetDisks()[0].GetSource().GetDigest() != root.Digest {
 		t.Errorf("the updated spec is %v", spec)
 	}
-	if r := s.request(createContainerCmd("next", &logv1.ContainerImage{Reference: "web"})); r.GetVm().GetSpec().GetImage().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
+	if r := s.request(createContainerCmd("next", &blixardv1.ContainerImage{Reference: "web"})); r.GetVm().GetSpec().GetBoot().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
 		t.Errorf("the next VM is %v", r)
 	}
 }
@@ -75,7 +76,7 @@ func TestImageInUseIsNotDeleted(t *testing.T) {
 	s.addKernel()
 	root := s.addFile("1")
 	s.request(&logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{References: []string{"web:1", "web:latest"}, Command: []string{"/web"}}})
-	s.accept(createContainerCmd("a", &logv1.ContainerImage{Reference: "web"}))
+	s.accept(createContainerCmd("a", &blixardv1.ContainerImage{Reference: "web"}))
 	if r := s.request(&logv1.DeleteImageOp{Name: "web"}); r.GetError() != nil || s.Image("web") != nil || s.Image("web:1") == nil {
 		t.Errorf("one of two names was not removed: %v", r)
 	}
@@ -95,7 +96,7 @@ func TestWritableLayersAreOvercommitted(t *testing.T) {
 	s := defaultSettingsScene(t)
 	s.addKernel()
 	s.request(&logv1.AddContainerOp{Digest: s.addFile("1").Digest, Container: &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}}})
-	vm := s.request(createContainerCmd("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000})).GetVm()
+	vm := s.request(createContainerCmd("a", &blixardv1.ContainerImage{Reference: "web", SizeBytes: 1000 << 20})).GetVm()
 	if got := s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
 		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its writable layer", got)
 	}
@@ -154,14 +155,14 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 				t.Errorf("delete_after_end %t, %s: %d volumes, want %d", temporary, when, got, want)
 			}
 		}
-		spec := &logv1.VMSpec{
-			Source:  &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: "db"}},
-			Volumes: []*logv1.VolumeMount{{Volume: "own", MountPoint: "/own"}}, DeleteAfterEnd: temporary,
+		spec := &blixardv1.VMSpec{
+			Source:  &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: "db"}},
+			Volumes: []*blixardv1.VolumeMount{{Volume: "own", MountPoint: "/own"}}, DeleteAfterEnd: temporary,
 		}
 		s.accept(&logv1.CreateVMOp{Name: "db", Spec: spec, ValidateOnly: true})
 		wantVolumes("after a validation", 1)
 		s.accept(&logv1.CreateVMOp{Name: "db", Spec: spec})
-		vm := s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}).GetVm()
+		vm := s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}).GetVm()
 		var paths []string
 		for _, m := range vm.Spec.Volumes {
 			paths = append(paths, m.MountPoint)
@@ -189,49 +190,49 @@ func (s *scene) addImage(digit string, config *logv1.ContainerConfig) *logv1.Art
 	return s.accept(&logv1.AddContainerOp{Digest: s.addFile(digit).Digest, Container: config}).GetArtifact()
 }
 
-func containerSpec(c *logv1.ContainerImage) *logv1.VMSpec {
-	return &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}, Networks: noInterfaces()}
+func containerSpec(c *blixardv1.ContainerImage) *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: c}, Interfaces: noInterfaces()}
 }
 
 // createContainerCmd creates a VM from a container image, in the default network.
-func createContainerCmd(name string, c *logv1.ContainerImage) *logv1.Command {
+func createContainerCmd(name string, c *blixardv1.ContainerImage) *logv1.Command {
 	return createCmd(name, edited(containerSpec(c), fields{"Networks": nil}))
 }
 
-func referenceSpec(reference string) *logv1.VMSpec {
-	return containerSpec(&logv1.ContainerImage{Reference: reference})
+func referenceSpec(reference string) *blixardv1.VMSpec {
+	return containerSpec(&blixardv1.ContainerImage{Reference: reference})
 }
 
 func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
 	s := containerScene(t)
 	s.addImage("2", &logv1.ContainerConfig{References: []string{"base:latest"}})
-	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.container.reference", text.ContainerMissing, "none")
-	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.container.args", text.ContainerHasNoCommand, "base")
-	image := s.runVM("app", referenceSpec("web")).Spec.GetImage()
+	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.boot.reference", text.ContainerMissing, "none")
+	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.boot.args", text.ContainerHasNoCommand, "base")
+	image := s.runVM("app", referenceSpec("web")).Spec.GetBoot()
 	wantFields(t, image, fields{"Kernel": fileNamed("b"), "Initrd": fileNamed("c"), "Disks.0.Source": fileNamed("1")})
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e")}})
-	s.refuseField(updateCmd("app", referenceSpec("none")), codePrecondition, "spec.container.reference", text.ContainerMissing, "none")
-	wantProto(t, s.accept(updateCmd("app", referenceSpec("web:latest"))).GetVm().Spec.GetImage(), image)
-	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetImage().Kernel, fileNamed("d"))
+	s.refuseField(updateCmd("app", referenceSpec("none")), codePrecondition, "spec.boot.reference", text.ContainerMissing, "none")
+	wantProto(t, s.accept(updateCmd("app", referenceSpec("web:latest"))).GetVm().Spec.GetBoot(), image)
+	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetBoot().Kernel, fileNamed("d"))
 }
 
 func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
 	s := containerScene(t)
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e"), Modules: s.addFile("f")}})
 	plain := clone(s.runVM("app", referenceSpec("web")).Spec)
-	plain.GetImage().Kernel = fileNamed("b")
+	plain.GetBoot().Kernel = fileNamed("b")
 	s.refuseField(updateCmd("app", plain), codeInvalid, "spec", text.KindChanged)
 
 	s.runVM("plain", plain)
 	other := clone(plain)
-	other.GetImage().Initrd = fileNamed("c")
-	s.refuseField(updateCmd("plain", other), codeInvalid, "spec.image.kernel", text.KernelChanged)
+	other.GetBoot().Initrd = fileNamed("c")
+	s.refuseField(updateCmd("plain", other), codeInvalid, "spec.boot.kernel", text.KernelChanged)
 	bare := clone(plain)
-	bare.GetImage().Disks = slices.DeleteFunc(bare.GetImage().Disks, func(d *logv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
+	bare.GetBoot().Disks = slices.DeleteFunc(bare.GetBoot().Disks, func(d *blixardv1.Disk) bool { return d.Name == bootspec.ModulesDisk })
 	s.runVM("bare", bare)
-	s.refuseField(updateCmd("plain", bare), codeInvalid, "spec.image.kernel", text.KernelChanged)
-	s.refuseField(updateCmd("bare", plain), codeInvalid, "spec.image.kernel", text.KernelChanged)
-	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetImage().Kernel, fileNamed("b"))
+	s.refuseField(updateCmd("plain", bare), codeInvalid, "spec.boot.kernel", text.KernelChanged)
+	s.refuseField(updateCmd("bare", plain), codeInvalid, "spec.boot.kernel", text.KernelChanged)
+	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetBoot().Kernel, fileNamed("b"))
 }
 
 func TestReferenceCannotLookLikeADigest(t *testing.T) {
@@ -245,7 +246,7 @@ func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 		s := containerScene(t)
 		file := s.accept(&logv1.TagOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
 		wantProto(t, s.Image("web"), file)
-		wantProto(t, bootspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetImage()).Source, fileNamed("1"))
+		wantProto(t, bootspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetBoot()).Source, fileNamed("1"))
 	}
 }
 
@@ -288,7 +289,7 @@ func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
 		s.accept(createCmd(name, imageSpec()))
 	}
 	next := imageSpec()
-	next.GetImage().Kernel = s.addFile("2")
+	next.GetBoot().Kernel = s.addFile("2")
 	s.accept(updateCmd("a", next))
 	s.accept(updateCmd("b", snapshotSpec()))
 	name := "sha256:" + aKernel.Digest
@@ -341,7 +342,7 @@ func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
 		s.addImage(digit, &logv1.ContainerConfig{References: []string{"web:" + digit}, Command: []string{"/web"}})
 	}
 	s.runVM("app", referenceSpec("web"))
-	program := func() *logv1.Program { return s.VM("app").Spec.GetImage().Program }
+	program := func() *blixardv1.Program { return s.VM("app").Spec.GetBoot().Program }
 	update := func(reference string, works bool, wantKept ...uint64) uint64 {
 		t.Helper()
 		s.accept(updateCmd("app", referenceSpec(reference)))
@@ -373,7 +374,7 @@ func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
 	data := s.runVM("db", referenceSpec("db:2")).Spec.Volumes[0]
 	both := s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes
 	wantProto(t, both[0], data)
-	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.container.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
+	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.boot.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
 	s.accept(&logv1.RollbackVMOp{Name: "db"})
 	wantProto(t, s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes[1], both[1])
 	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}}).GetVm()

@@ -16,12 +16,12 @@ import (
 // addImageVolumes attaches the missing volumes of its image to a VM, and returns them. They are not
 // stored yet.
 func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
-	if vm.WrittenSpec.GetContainer() == nil {
+	if vm.WrittenSpec.GetImage() == nil {
 		return nil, nil
 	}
 	origin := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
 	uid := strings.TrimSuffix(vm.Uid+"."+origin, "."+vm.Uid) // a new VM has the uid origin
-	for i, path := range vmspec.VolumePaths(tx.Artifact(record.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetContainer().Volumes...) {
+	for i, path := range vmspec.VolumePaths(tx.Artifact(record.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetImage().Volumes...) {
 		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, origin, i)
 		if !record.AddImageVolume(vm.Spec, name, path, i) {
 			continue

@@ -8,26 +8,27 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 	for layer, mib := range map[uint64]int{700: 700, 30_000: vmspec.DefaultSparseMiB} {
 		s := containerScene(t, "/cache", "/data")
-		spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: layer})
-		spec.Shares = []*logv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
+		spec := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: layer * blixardv1.MiB})
+		spec.Shares = []*blixardv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
 		vm := s.accept(createCmd("app", spec)).GetVm()
 		name, uid := "app-"+vm.Uid+"-1", vm.Uid+".1"
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
-		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
+		wantList(t, vm.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
 		wantEqual(t, record.WaitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
 		// A volume that the user has mounted belongs to the user from then on, and the path gets a new one.
 		moved := clone(spec)
-		moved.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "own", MountPoint: "/own"}}
+		moved.Volumes = []*blixardv1.VolumeMount{{Volume: name, Disk: "own", MountPoint: "/own"}}
 		mounts := s.accept(updateCmd("app", moved)).GetVm().Spec.Volumes
-		added := &logv1.VolumeMount{Volume: fmt.Sprintf("app-7-%d-1", s.index), Disk: "image-volume-1", MountPoint: "/data"}
+		added := &blixardv1.VolumeMount{Volume: fmt.Sprintf("app-7-%d-1", s.index), Disk: "image-volume-1", MountPoint: "/data"}
 		wantList(t, mounts, moved.Volumes[0], added)
 		wantList(t, s.accept(updateCmd("app", spec)).GetVm().Spec.Volumes, added)
 	}
@@ -38,7 +39,7 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 	name := s.addVolume(fmt.Sprintf("app-7-%d-0", s.index+2), 5, "").Name
 	s.refuse(createCmd("app", referenceSpec("web")), codeExists, text.VolumeExists, name)
 	spec := referenceSpec("web")
-	spec.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "image-volume-0"}}
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: name, Disk: "image-volume-0"}}
 	s.accept(createCmd("app", referenceSpec("web")))
 	s.refuseInvalid(updateCmd("app", spec), "spec.volumes[1].disk")
 	wantEqual(t, s.accept(createCmd("other", spec)).GetVm().Spec.Volumes[1].Disk, "image-volume-1")
@@ -46,7 +47,7 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 
 func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	s := containerScene(t, "/data")
-	vm := s.runVM("app", containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 200}))
+	vm := s.runVM("app", containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}))
 	name := vm.Volumes[0].Volume
 	why, _ := s.whyVolumesStay(vm)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
@@ -57,5 +58,5 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	s.accept(&logv1.MigrateVMOp{Name: "app"})
 	wantEqual(t, s.whyCopyConflicts(vm, s.node("bee")), text.HasOldCopy.With(name))
 	s.accept(&logv1.CancelMigrationOp{Name: "app"})
-	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VolumesWhileMoving, "app")
+	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VolumesWhileMoving, "app")
 }

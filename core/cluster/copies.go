@@ -60,7 +60,7 @@ func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
 		var need schedule.Need
-		if len(vm.GetSpec().GetShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
+		if len(vm.GetSpec().AttachedShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
 			vm = nil
 		} else if vm != nil {
 			need = s.specNeed(vm.Spec)

@@ -5,12 +5,13 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func flakeWithVolumes(copies uint32, images ...string) *logv1.VMSpec {
+func flakeWithVolumes(copies uint32, images ...string) *blixardv1.VMSpec {
 	spec := flakeWithPorts(1, 96, 40*uint64(len(images)))
 	for c, i := spec.GetFlake().Config, 0; i < len(images); i++ {
-		c.Volumes = append(c.Volumes, &logv1.MicrovmVolume{Image: images[i], SizeMib: 40})
+		c.Volumes = append(c.Volumes, &blixardv1.MicrovmVolume{Image: images[i], SizeBytes: 40 << 20})
 	}
 	spec.Copies = copies
 	return spec

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -41,8 +42,8 @@ func (s *State) ownVolumeUID(disk string) string {
 }
 
 // ownOvercommit returns the overcommit of a new own volume. The writable layer is the only own disk that is overcommitted.
-func (s *State) ownOvercommit(spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
-	if m.Disk == bootspec.WritableLayerDisk && bootspec.WritableLayerMiB(spec.GetImage()) > 0 {
+func (s *State) ownOvercommit(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) uint32 {
+	if m.Disk == bootspec.WritableLayerDisk && bootspec.WritableLayerMiB(spec.GetBoot()) > 0 {
 		return s.diskOvercommit()
 	}
 	return 0
@@ -57,7 +58,7 @@ func (s *State) checkCopyCount(count uint32) *logv1.Response {
 }
 
 // defaultCopies returns the number of copies for a new VM. The setting skips a VM whose hosts can't give it copies.
-func (s *State) defaultCopies(spec *logv1.VMSpec) uint32 {
+func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
 	count := vmspec.DefaultCopies(spec, min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount)), s.Volume)
 	if count == spec.Copies {
 		return count
@@ -83,11 +84,11 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM) (edits []*copies.Edit, created
 	for _, m := range vm.Spec.Volumes {
 		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
 		switch {
-		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(record.MissingDisks(old)) > 0):
+		case vmspec.IsOwnMount(m) && v == nil && old != nil && (copies.AwaitsDisks(old) || len(record.MissingDisks(old)) > 0):
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
-		case m.Own && v.GetDeleting():
+		case vmspec.IsOwnMount(m) && v.GetDeleting():
 			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
-		case m.Own && v == nil:
+		case vmspec.IsOwnMount(m) && v == nil:
 			v = tx.newVolume(m.Volume, tx.ownVolumeUID(m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
 			v.Owner, v.Written, v.OvercommitMilli = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m), tx.ownOvercommit(vm.Spec, m)
 			created = append(created, v)
@@ -162,7 +163,7 @@ func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 		return nil
 	}
 	if v.Replication != nil && mib > vmspec.MaxReplicatedMiB {
-		return &logv1.Response{Error: invalidField("spec.size_mib", text.CopiesTooLarge)}
+		return &logv1.Response{Error: invalidField("spec.size_bytes", text.CopiesTooLarge)}
 	}
 	for _, id := range e.Grow(mib) {
 		if n := s.Node(id); n.GetHost() != nil {
@@ -297,7 +298,7 @@ func (tx *tx) renewOwnVolumes(vm *logv1.VM, names []string) *logv1.Response {
 }
 
 // convertedMiB returns the reserved space of a placed VM's disks that the next spec keeps in volumes, which take their files over.
-func (s *State) convertedMiB(old *logv1.VM, next *logv1.VMSpec) uint64 {
+func (s *State) convertedMiB(old *logv1.VM, next *blixardv1.VMSpec) uint64 {
 	converted := logv1.Shallow(old.Spec)
 	converted.Volumes = slices.Concat(old.Spec.Volumes, next.Volumes)
 	return min(s.specNeed(old.Spec).DiskMiB-s.specNeed(converted).DiskMiB, old.Placement.DiskMib)

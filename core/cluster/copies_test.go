@@ -11,18 +11,19 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // copiesScene returns the hosts ant, bee, cat and dog. The VM db has two copies of its disk root and
 // of the volume data. The VM runs on ant, and its mirrors are on bee.
-func copiesScene(t *testing.T, changes ...func(*logv1.VMSpec)) *scene {
+func copiesScene(t *testing.T, changes ...func(*blixardv1.VMSpec)) *scene {
 	s := equippedScene(t)
 	s.addHost("cat", sameQEMU)
 	s.addHost("dog", sameQEMU)
 	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 100}})
-	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
-	spec.Volumes, spec.Copies, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 2, 0
+	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
+	spec.Volumes, spec.Copies, spec.OnHostLoss = []*blixardv1.VolumeMount{{Volume: "data"}}, 2, 0
 	for _, change := range changes {
 		change(spec)
 	}
@@ -186,7 +187,7 @@ func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 }
 
 func TestWaitingVMWithCopiesMovesWhenItsHostIsRemoved(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT })
 	s.fence("ant", epochFenced, epochFencedLong)
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("ant")})
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
@@ -208,11 +209,11 @@ func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
 }
 
 func TestCopiesAvoidTheWritersZone(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 1 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 1 })
 	for id, zone := range map[uint64]string{s.id("ant"): "a", s.id("bee"): "a", s.id("cat"): "a", s.id("dog"): "b"} {
 		s.changeFacts(s.nameOf(id), fields{"Labels": map[string]string{"zone": zone}})
 	}
-	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: 2}})
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 2}})
 	wantEqual(t, s.wantAssigned("db").Volumes[1].From.GetName(), "root")
 	s.runHosts()
 	wantEqual(t, fmt.Sprint(s.VM("db").CopyNodes, s.VM("db").Disks), fmt.Sprint([]uint64{s.id("dog")}, []int{}))
@@ -235,20 +236,20 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 	s := equippedScene(t)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 3}})
 	for name, want := range map[string]uint32{"plain": 2, "replaced": 0, "shared": 0} {
-		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+		spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
 		if spec.OnHostLoss = 0; name == "replaced" {
-			spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+			spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 		} else if name == "shared" {
-			spec.Shares = []*logv1.Share{{Tag: "www", Source: "/srv"}}
+			spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
 		}
 		wantEqual(t, s.accept(createCmd(name, spec)).GetVm().Spec.Copies, want)
 	}
-	s.refuseField(&logv1.UpdateVMOp{Name: "plain", Merge: true, Spec: &logv1.VMSpec{Copies: 3}},
+	s.refuseField(&logv1.UpdateVMOp{Name: "plain", Merge: true, Spec: &blixardv1.VMSpec{Copies: 3}},
 		logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.copies", text.CopiesNeedHosts, 3, 2)
 }
 
 func TestLostWriterWithoutInSyncCopyIsNotPromoted(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT })
 	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true}) // db keeps the node's record until its long lease has ended
@@ -258,7 +259,7 @@ func TestLostWriterWithoutInSyncCopyIsNotPromoted(t *testing.T) {
 func TestLostOwnVolumeCanBeGivenUp(t *testing.T) {
 	s := copiesScene(t)
 	spec := clone(s.VM("db").WrittenSpec)
-	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
+	spec.GetBoot().Disks = append(spec.GetBoot().Disks, &blixardv1.Disk{Name: "late", SizeBytes: 5 << 20})
 	s.accept(updateCmd("db", spec))
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
@@ -281,7 +282,7 @@ func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 
 // restoringScene returns a scene whose VM has only its own disk, and was ordered back to a snapshot.
 func restoringScene(t *testing.T) *scene {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Volumes = nil })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Volumes = nil })
 	s.takeSnapshot("snap", "db")
 	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
 	return s
@@ -329,7 +330,7 @@ func (s *scene) loseWriter(name string) {
 
 func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 	for _, isInSync := range []bool{true, false} {
-		s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+		s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
 		s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
 		s.runHosts()
 		if !isInSync {
@@ -359,7 +360,7 @@ func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
 	s := copiesScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "plain", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 	spec := clone(s.VM("db").WrittenSpec)
-	spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: "plain", ReadOnly: true})
+	spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: "plain", ReadOnly: true})
 	s.accept(updateCmd("db", spec))
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
@@ -375,33 +376,33 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 		v.Capabilities = (placement.CapabilitiesOf(v) &^ vmspec.Copies).List()
 	}
 	s.addHost("cat", fields{"Labels": map[string]string{"rootless": "yes"}, "Hypervisors": hypervisors})
-	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
 	spec.OnHostLoss, spec.Require = 0, map[string]string{"rootless": "yes"}
 	wantFields(t, s.accept(createCmd("db", spec)).GetVm(), fields{"Spec.Copies": uint32(0), "Placement.Node": "cat"})
 }
 
 func TestUpdateOfAVMKeepsTheHigherNumberOfItsVolume(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
 	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
 	for _, step := range []struct{ vm, volume uint32 }{{1, 3}, {2, 3}, {1, 1}} {
-		s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: step.vm}})
+		s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: step.vm}})
 		wantEqual(t, s.Volume("data").Spec.Copies, step.volume)
 	}
 	spec := clone(s.VM("db").WrittenSpec)
-	spec.Shares = []*logv1.Share{{Tag: "www", Source: "/srv"}}
+	spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
 	wantEqual(t, s.apply(updateCmd("db", spec)).GetError().GetReason(), text.CopiesWithOne.Name)
 }
 
 func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
 	s := copiesScene(t)
 	spec := clone(s.VM("db").WrittenSpec)
-	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
+	spec.GetBoot().Disks = append(spec.GetBoot().Disks, &blixardv1.Disk{Name: "late", SizeBytes: 5 << 20})
 	s.accept(updateCmd("db", spec))
 	wantFields(t, s.ownVolume(s.VM("db"), "late"), fields{"Written": false, "NodeId": s.id("ant")})
 }
 
 func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.OnHostLoss, spec.Copies = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
 	s.fence(s.nameOf(s.VM("db").CopyNodes[1]), epochFenced)
 	s.runHosts()
 	got := s.explain()
@@ -451,13 +452,13 @@ func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 	s := copiesScene(t)
 	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
-	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
+	vm.Spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/only/here"}}
 	wantEqual(t, len(slices.Collect(s.hostsForCopy(vm, 1, nil))) > 0, true)
 }
 
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
-	withSizes := func(copies uint32, mib uint64) *logv1.VMSpec {
-		spec := specWithDisks(&logv1.Disk{Name: "a", SizeMib: mib}, &logv1.Disk{Name: "b", SizeMib: mib})
+	withSizes := func(copies uint32, mib uint64) *blixardv1.VMSpec {
+		spec := specWithDisks(&blixardv1.Disk{Name: "a", SizeBytes: mib * blixardv1.MiB}, &blixardv1.Disk{Name: "b", SizeBytes: mib * blixardv1.MiB})
 		spec.Copies, spec.OnHostLoss = copies, 0
 		return spec
 	}
@@ -475,7 +476,7 @@ func TestUpdateDoesNotReuseSpaceOfRunningSpec(t *testing.T) {
 	s.editVM("web", fields{"Placement.DiskMib": capacity})
 	s.editNode("ant", fields{"Host.Allocated.DiskMib": capacity})
 	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 10}})
-	spec := statelessSpec(fields{"Volumes": []*logv1.VolumeMount{{Volume: "data"}}, "OnHostLoss": open})
+	spec := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "data"}}, "OnHostLoss": open})
 	s.refuse(updateCmd("web", spec), codePrecondition, text.NotEnoughDisk, "ant", 0, 10)
 }
 
@@ -489,8 +490,8 @@ func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
 
 func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
 	s := copiesScene(t)
-	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
-	spec.Volumes, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 0
+	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
+	spec.Volumes, spec.OnHostLoss = []*blixardv1.VolumeMount{{Volume: "data"}}, 0
 	stop := func(name string) {
 		s.accept(&logv1.PowerOp{Name: name})
 		s.observe(name, fields{"Phase": logv1.Phase_PHASE_STOPPED})
@@ -556,7 +557,7 @@ func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
 }
 
 func TestRecoveryKeepsACopyThatFellOutOfSyncLater(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 3 })
 	s.changeInSyncCopies("data", dropCopy, "bee")
 	s.changeInSyncCopies("data", dropCopy, "cat")
 	s.fence("ant", epochFenced, epochFencedLong)
@@ -579,7 +580,7 @@ func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
 }
 
 func TestInSyncCopiesOnDifferentHostsAreCollected(t *testing.T) {
-	s := copiesScene(t, func(spec *logv1.VMSpec) { spec.Copies = 3 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 3 })
 	s.changeInSyncCopies("data", dropCopy, "bee")
 	s.changeInSyncCopies(s.VM("db").Volumes[1].Volume, dropCopy, "cat")
 	s.fence("ant", epochFenced, epochFencedLong)
@@ -622,7 +623,7 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		spec := specWithDisks()
 		s.accept(&logv1.CreateVMOp{Name: "web", Spec: spec, Stopped: true})
 		spec = clone(spec)
-		spec.Volumes = []*logv1.VolumeMount{{Volume: "mirrored"}, {Volume: "other"}}
+		spec.Volumes = []*blixardv1.VolumeMount{{Volume: "mirrored"}, {Volume: "other"}}
 		s.accept(updateCmd("web", spec))
 		s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 		s.runHosts()

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -47,7 +48,7 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 
 // allocateDevices returns the devices for a VM on node n, preferring those that it has already.
 // Surplus devices in has stay at the end of the list.
-func (s *State) allocateDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
+func (s *State) allocateDevices(spec *blixardv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
 	for _, d := range record.NeededDevices(spec) {
 		able := append(record.DevicesOfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
 		list = append(list, able[:min(d.Count, len(able))]...)

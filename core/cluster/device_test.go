@@ -11,11 +11,12 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func withDevices(spec *logv1.VMSpec, needs ...string) *logv1.VMSpec {
+func withDevices(spec *blixardv1.VMSpec, needs ...string) *blixardv1.VMSpec {
 	for _, n := range needs {
-		d := &logv1.DeviceRequest{}
+		d := &blixardv1.DeviceRequest{}
 		fmt.Sscanf(strings.Replace(n, "=", " ", 1), "%s %d", &d.Kind, &d.Count)
 		spec.Devices = append(spec.Devices, d)
 	}
@@ -110,7 +111,7 @@ func TestDevicesArePlaced(t *testing.T) {
 		}
 	}
 	spec := withDevices(imageSpec(), "gpu")
-	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	if err := vmspec.ValidateVM("a", spec); err.GetReason() != "HypervisorUnable" {
 		t.Error(err)
 	}
@@ -129,7 +130,7 @@ func TestValidateDeviceNamesTheField(t *testing.T) {
 
 func TestNeededDevicesCountEachAddressOnce(t *testing.T) {
 	wantValues(t, record.NeededDevices(withDevices(imageSpec(), "gpu", "nic=3")), schedule.Devices{Kind: "gpu", Count: 1}, schedule.Devices{Kind: "nic", Count: 3})
-	wantValues(t, record.NeededDevices(flakeSpec(&logv1.MicrovmConfig{PciDevices: []string{"a", "b", "a"}})), schedule.Devices{Kind: "a", Count: 1}, schedule.Devices{Kind: "b", Count: 1})
+	wantValues(t, record.NeededDevices(flakeSpec(&blixardv1.MicrovmConfig{PciDevices: []string{"a", "b", "a"}})), schedule.Devices{Kind: "a", Count: 1}, schedule.Devices{Kind: "b", Count: 1})
 }
 
 func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {

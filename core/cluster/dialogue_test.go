@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The dialogues of testdata apply commands and show where VMs are and why.
@@ -102,12 +103,12 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		spec.Priority = int32(numberArg(td, "priority", 0))
 		switch stringArg(td, "restart", "") {
 		case "never":
-			spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+			spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 		case "on-failure":
-			spec.Restart = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+			spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 		}
 		if stringArg(td, "wait", "") != "" {
-			spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+			spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		}
 		resp = s.request(cmd)
 	case "delete":

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -279,9 +280,9 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 }
 
 // diskOrders returns the orders for the VM's disks that one of specs uses.
-func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
+func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*blixardv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
-		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
+		if slices.ContainsFunc(specs, func(spec *blixardv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
 			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.IsDiskExpectedOn(vm, d, node) && !mutant.On("DiskMadeAgain")})
 			if !record.DiskHasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver

@@ -10,18 +10,19 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A disk can grow if its host has space. Neither an update nor a rollback can shrink it.
 func TestDisksOnlyGrow(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
-	spec := func(size uint64, readOnly bool) *logv1.VMSpec {
+	spec := func(size uint64, readOnly bool) *blixardv1.VMSpec {
 		next := imageSpec()
-		next.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: size, Source: aKernel, ReadOnly: readOnly}}
+		next.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: size * blixardv1.MiB, Source: aKernel, ReadOnly: readOnly}}
 		return next
 	}
 	s.request(&logv1.CreateVMOp{Name: "a", Spec: spec(100, false)})
-	update := func(next *logv1.VMSpec) *logv1.Error {
+	update := func(next *blixardv1.VMSpec) *logv1.Error {
 		return s.request(&logv1.UpdateVMOp{Name: "a", Spec: next}).GetError()
 	}
 	if err := update(spec(300, false)); err != nil || s.VM("a").Placement.DiskMib != 300 || s.Node(1).Host.Allocated.DiskMib != 300 {
@@ -38,30 +39,30 @@ func TestDisksOnlyGrow(t *testing.T) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	if got := s.VM("a").Spec.GetImage().Disks[0].SizeMib; got != 300 {
+	if got := s.VM("a").Spec.GetBoot().Disks[0].SizeMiB(); got != 300 {
 		t.Error(got)
 	}
 }
 
 const (
-	open    = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
-	wait    = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	replace = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	open    = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	wait    = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 )
 
 // withDisks returns an image spec with the named disks.
-func withDisks(how logv1.OnHostLoss, disks ...string) *logv1.VMSpec {
+func withDisks(how blixardv1.OnHostLoss, disks ...string) *blixardv1.VMSpec {
 	s := imageSpec()
 	s.OnHostLoss = how
 	for _, name := range disks {
-		s.GetImage().Disks = append(s.GetImage().Disks, &logv1.Disk{Name: name, SizeMib: 10})
+		s.GetBoot().Disks = append(s.GetBoot().Disks, &blixardv1.Disk{Name: name, SizeBytes: 10 << 20})
 	}
 	return s
 }
 
 // disksScene returns a cluster of three hosts with the VM web, which runs and has written
 // its disks.
-func disksScene(t *testing.T, how logv1.OnHostLoss, disks ...string) *scene {
+func disksScene(t *testing.T, how blixardv1.OnHostLoss, disks ...string) *scene {
 	t.Helper()
 	s := storageScene(t)
 	s.accept(createCmd("web", withDisks(how, disks...)))
@@ -106,7 +107,7 @@ func TestMissingDiskPreventsStart(t *testing.T) {
 // A missing disk does not keep a VM with on_host_loss replace from starting elsewhere when its
 // host is lost.
 func TestMissingDiskAllowsReplacement(t *testing.T) {
-	for how, elsewhere := range map[logv1.OnHostLoss]bool{replace: true, wait: false} {
+	for how, elsewhere := range map[blixardv1.OnHostLoss]bool{replace: true, wait: false} {
 		s := disksScene(t, how, "data")
 		vm := s.VM("web")
 		o := observationOf(vm, logv1.Phase_PHASE_FAILED)
@@ -123,7 +124,7 @@ func TestMissingDiskAllowsReplacement(t *testing.T) {
 // an update has added. The owner's choice takes precedence.
 func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 	for _, c := range []struct {
-		how   logv1.OnHostLoss
+		how   blixardv1.OnHostLoss
 		later bool // an update adds the disk
 		stays bool
 	}{{open, false, true}, {open, true, true}, {wait, true, true}, {replace, false, false}, {replace, true, false}} {
@@ -159,8 +160,8 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 
 // A VM with data that an offline move does not copy moves live or not at all.
 func TestOfflineMoveRefusesVMWithData(t *testing.T) {
-	flake := flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}})
-	for what, spec := range map[string]*logv1.VMSpec{
+	flake := flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}})
+	for what, spec := range map[string]*blixardv1.VMSpec{
 		"image": withDisks(open, "data"), "flake": flake, "process": createOp("web", 64, open).GetCreateVm().Spec,
 	} {
 		s := storageScene(t)
@@ -197,7 +198,7 @@ func TestRollbackKeepsAddedDisks(t *testing.T) {
 	s.observe("web")
 	s.accept(rollbackCmd("web", 0))
 	names := func() (list []string) {
-		for _, disk := range s.VM("web").Spec.GetImage().Disks {
+		for _, disk := range s.VM("web").Spec.GetBoot().Disks {
 			list = append(list, disk.Name)
 		}
 		return list
@@ -206,13 +207,13 @@ func TestRollbackKeepsAddedDisks(t *testing.T) {
 		t.Fatalf("it has the disks %v", names())
 	}
 	s.accept(&logv1.UpdateVMOp{
-		Name: "web", Spec: &logv1.VMSpec{Vcpus: 2}, Merge: true, Fields: []string{"vcpus"},
+		Name: "web", Spec: &blixardv1.VMSpec{Vcpus: 2}, Merge: true, Fields: []string{"vcpus"},
 	})
 	if !slices.Equal(names(), []string{"data", "added"}) || s.VM("web").Spec.Vcpus != 2 {
 		t.Errorf("after a change of another field, it has the disks %v", names())
 	}
 	with := withDisks(open, "data", "added")
-	with.GetImage().Disks[1].Source = aKernel
+	with.GetBoot().Disks[1].Source = aKernel
 	s.refuseWith(updateCmd("web", with), `the existing disk "added"`)
 }
 
@@ -682,7 +683,7 @@ func TestCloneIsRestoredAgainWhenOnlyDiskIsReplaced(t *testing.T) {
 
 func TestTakeOverTiesVMToHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&logv1.MicrovmConfig{}), TakeOver: &logv1.TakeOver{Node: "bee"}}
+	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&blixardv1.MicrovmConfig{}), TakeOver: &logv1.TakeOver{Node: "bee"}}
 	s.refuse(edited(op, fields{"TakeOver.Node": "cat", "Name": "", "NamePrefix": "web-"}), codeNotFound, text.NodeNotFound, "cat")
 	s.refuseField(edited(op, fields{"TakeOver.Node": "server"}), codePrecondition, "take_over.node", text.TargetNotHost, "server")
 	s.refuseField(edited(op, fields{"Spec": statefulSpec()}), codeInvalid, "take_over", text.TakeOverNeedsFlake)
@@ -759,7 +760,7 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 }
 
 func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
-	const replace, wait = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	const replace, wait = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s := keyedScene(t, withDisks(replace, "data"))
 	s.observe("web")
 	host := s.accept(&logv1.PowerOp{Name: "web"}).GetVm().Placement.NodeId
@@ -798,7 +799,7 @@ func TestUnreportedDiskIsAwaited(t *testing.T) {
 	uid := s.addVM("web", withDisks(replace, "data")).Disks[0].Uid
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
-	s.accept(updateCmd("web", withDisks(logv1.OnHostLoss_ON_HOST_LOSS_WAIT, "data")))
+	s.accept(updateCmd("web", withDisks(blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, "data")))
 	s.accept(&logv1.CordonOp{Name: "bee"})
 	s.wantHost("web", "")
 	lost := s.fork()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -224,8 +225,8 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 	for i := range 5 {
 		gpus = append(gpus, &logv1.Device{Kind: "gpu", Address: fmt.Sprintf("0000:0%d:00.0", i)})
 	}
-	for why, spec := range map[string]*logv1.VMSpec{
-		text.HostMemory.With(3192, 5000, ""):       statelessSpec(fields{"MemoryMib": 5000}),
+	for why, spec := range map[string]*blixardv1.VMSpec{
+		text.HostMemory.With(3192, 5000, ""):       statelessSpec(fields{"MemoryBytes": 5000 << 20}),
 		text.HostPortTaken.With("8080/tcp", "web"): forwardingSpec(8080),
 		text.HostDevices.With(2, 3, "gpu"):         withDevices(statelessSpec(), "gpu=3"),
 	} {
@@ -249,7 +250,7 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 func TestPlanPredictsPlacement(t *testing.T) {
 	s := newScene(t, "ant")
 	for i, mib := range []int{2000, 500, 1000, 500, 700, 300, 900} {
-		s.addVM(fmt.Sprint("vm", i), edited(imageSpec(), fields{"MemoryMib": mib}))
+		s.addVM(fmt.Sprint("vm", i), edited(imageSpec(), fields{"MemoryBytes": mib << 20}))
 	}
 	for _, host := range []string{"bee", "cat", "dog"} {
 		s.addHost(host)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
@@ -178,7 +179,7 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 		return message
 	}
 	for _, m := range vm.Spec.GetVolumes() {
-		if m.Own && s.copySite().IsLost(s.Volume(m.Volume)) {
+		if vmspec.IsOwnMount(m) && s.copySite().IsLost(s.Volume(m.Volume)) {
 			return text.DiskMissingWhy.With(m.Disk, s.Volume(m.Volume).Status.Message, text.DiskChoices.With(vm.Name, m.Disk))
 		}
 		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST || s.Volume(m.Volume).GetReplication().GetSearching() {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestVerdictsIgnoreOwnReservation(t *testing.T) {
@@ -39,7 +40,7 @@ func (s *scene) wantReasons(vm string, n int, want ...string) {
 }
 
 func TestDisksOnUnresponsiveHostRuleOutOthers(t *testing.T) {
-	for spec, want := range map[*logv1.VMSpec][]string{
+	for spec, want := range map[*blixardv1.VMSpec][]string{
 		withDisks(wait, "data"): {text.LocalElsewhere.With("disks", "ant")}, withDisks(replace, "data"): nil, withDisks(wait): nil,
 	} {
 		s := webScene(t, spec)

@@ -3,20 +3,19 @@ package cluster
 import (
 	"cmp"
 	"testing"
-
 	"time"
 
 	"google.golang.org/protobuf/proto"
-
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestFenceNeedsTermEpochAndWindow(t *testing.T) {
-	s := webScene(t, statelessSpec(fields{"LeaseMs": 40_000}))
+	s := webScene(t, statelessSpec(fields{"Lease": blixardv1.Milliseconds(40_000)}))
 	s.ignore(s.fenceOf("ant", epochFencedLong))
 	var since *timestamppb.Timestamp
 	for _, to := range []logv1.EpochState{epochFenced, epochFencedLong} {
@@ -37,8 +36,8 @@ func TestFenceNeedsTermEpochAndWindow(t *testing.T) {
 
 func TestWindowCoversLongestLeaseOfItsClass(t *testing.T) {
 	s := webScene(t, statefulSpec())
-	s.addVM("slow", statelessSpec(onlyOn("ant"), fields{"LeaseMs": 40_000}))
-	s.addVM("fast", statelessSpec(onlyOn("ant"), fields{"LeaseMs": 10_000}))
+	s.addVM("slow", statelessSpec(onlyOn("ant"), fields{"Lease": blixardv1.Milliseconds(40_000)}))
+	s.addVM("fast", statelessSpec(onlyOn("ant"), fields{"Lease": blixardv1.Milliseconds(10_000)}))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 90_000}})
 	wantWindows := func(host string, short, long uint32) {
 		t.Helper()
@@ -100,7 +99,7 @@ func TestLostHostHasTheSnapshotOfItsVMs(t *testing.T) {
 }
 
 func TestFinishedVMIsNotRepeatedAfterHostLoss(t *testing.T) {
-	never := fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
+	never := fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER}
 	end := fields{"Phase": vmFailed, "Reason": "Exited", "Message": "code 3", "ExitCode": 3, "Finished": true}
 	ended := fields{"Status.Phase": vmFailed, "Status.Reason": "Exited", "Status.Message": "code 3", "Status.ExitCode": 3, "Status.Attempt": 4}
 	s := webScene(t, statelessSpec(never))
@@ -113,8 +112,8 @@ func TestFinishedVMIsNotRepeatedAfterHostLoss(t *testing.T) {
 	for op, host := range map[proto.Message]string{
 		&logv1.PowerOp{Name: "web", Run: true}:                "bee",
 		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec()}: "bee",
-		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE})}: "bee",
-		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(never, fields{"Priority": 7})}:                                     "",
+		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE})}: "bee",
+		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(never, fields{"Priority": 7})}:                                               "",
 	} {
 		changed := s.fork()
 		changed.accept(op)

@@ -8,25 +8,26 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func flakeSpec(c *logv1.MicrovmConfig) *logv1.VMSpec {
-	c.Hypervisor, c.Vcpus, c.MemoryMib, c.HasInterfaces = logv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96, true
-	return &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
+func flakeSpec(c *blixardv1.MicrovmConfig) *blixardv1.VMSpec {
+	c.Hypervisor, c.Vcpus, c.MemoryBytes, c.HasInterfaces = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96<<20, true
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
 }
 
 func TestFlakeConfigDecidesPlacement(t *testing.T) {
 	for obstacle, c := range map[string]struct {
-		config *logv1.MicrovmConfig
+		config *blixardv1.MicrovmConfig
 		fit    int
 	}{
-		"has the interface vm-web of the VM": {&logv1.MicrovmConfig{HostInterfaces: []string{"vm-web"}}, 3},
-		"forwards its port 2222/tcp":         {&logv1.MicrovmConfig{Ports: []*logv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
-		"has no interface eth9":              {&logv1.MicrovmConfig{HostLinks: []string{"eth9"}}, 0},
-		"qemu-bridge-helper":                 {&logv1.MicrovmConfig{NeedsBridgeHelper: true}, 0},
-		"/srv/mail":                          {&logv1.MicrovmConfig{HostPaths: []string{"/srv/mail"}}, 0},
-		"disk":                               {&logv1.MicrovmConfig{DiskMib: 1 << 25}, 0},
-		"no host":                            {&logv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
+		"has the interface vm-web of the VM": {&blixardv1.MicrovmConfig{HostInterfaces: []string{"vm-web"}}, 3},
+		"forwards its port 2222/tcp":         {&blixardv1.MicrovmConfig{Ports: []*blixardv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
+		"has no interface eth9":              {&blixardv1.MicrovmConfig{HostLinks: []string{"eth9"}}, 0},
+		"qemu-bridge-helper":                 {&blixardv1.MicrovmConfig{NeedsBridgeHelper: true}, 0},
+		"/srv/mail":                          {&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/mail"}}, 0},
+		"disk":                               {&blixardv1.MicrovmConfig{DiskBytes: (1 << 25) * blixardv1.MiB}, 0},
+		"no host":                            {&blixardv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
 	} {
 		s := nixScene(t)
 		n := s.NodeByName("n2")
@@ -45,15 +46,15 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 }
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
-	vm := nixScene(t).accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}}))).GetVm()
-	if vm.Spec.StopGraceMs != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
-		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs, vm.Disks)
+	vm := nixScene(t).accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}}))).GetVm()
+	if vm.Spec.StopGraceMs() != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
+		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs(), vm.Disks)
 	}
 }
 
 func TestRunnerThatCannotEmulateNeedsKVM(t *testing.T) {
 	for _, needsKVM := range []bool{true, false} {
-		vm := &logv1.VM{Spec: flakeSpec(&logv1.MicrovmConfig{}), Runner: &logv1.Runner{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, NeedsKvm: needsKVM}}
+		vm := &logv1.VM{Spec: flakeSpec(&blixardv1.MicrovmConfig{}), Runner: &logv1.Runner{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, NeedsKvm: needsKVM}}
 		if choice := nixScene(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
 			t.Errorf("needs KVM %t: %+v", needsKVM, choice)
 		}
@@ -63,7 +64,7 @@ func TestRunnerThatCannotEmulateNeedsKVM(t *testing.T) {
 func TestEveryHostSharesItsStoreReadOnly(t *testing.T) {
 	for _, readOnly := range []bool{true, false} {
 		spec := inlineSpec("{ }", 500)
-		spec.GetNixos().Shares = []*logv1.Share{{Tag: "store", Source: "/nix/store", MountPoint: "/nix/.ro-store", ReadOnly: readOnly}}
+		spec.Shares = []*blixardv1.Share{{Tag: "store", Source: "/nix/store", MountPoint: "/nix/.ro-store", ReadOnly: readOnly}}
 		if vm := nixScene(t).accept(createCmd("web", spec)).GetVm(); (vm.Placement != nil) != readOnly {
 			t.Errorf("read-only %t: %v", readOnly, vm.Status)
 		}
@@ -78,7 +79,7 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 			t.Errorf("%s in the place of %q leaves %s", c[0], c[1], got)
 		}
 	}
-	s.accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	s.accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{})))
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	if k := s.HostKey("web"); k != nil {
 		t.Errorf("the next VM of this name would get %v", k)
@@ -88,7 +89,7 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 // The target of a move has a directory with a newer incarnation before it has any disk.
 func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
 	s := nixScene(t)
-	s.accept(createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	s.accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{})))
 	s.observe("web", withoutBuild)
 	vm, target := copyVM(s.VM("web")), s.NodeByName("n3")
 	host := vm.Placement.Node

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const anAddress = "192.0.2.50"
@@ -116,14 +117,14 @@ func TestFloatingAddressIsReserved(t *testing.T) {
 	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, Level: Level}, unmet, text.FloatingAdvertised, anAddress)
 	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: "dog:7946", Routes: []string{anAddress + "/32"}, Host: true, Level: Level}, unmet, text.FloatingOfMachine, anAddress)
 
-	onNetwork := func(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
-		return statelessSpec(fields{"Networks": []*logv1.Interface{{Network: name, Ports: ports}}})
+	onNetwork := func(name string, ports ...*blixardv1.PortForward) *blixardv1.VMSpec {
+		return statelessSpec(fields{"Interfaces": []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(name), Ports: ports}}})
 	}
 	s.accept(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.0.2.48/29", Bridge: "br0"}})
 	wantEqual(t, s.addVM("db", onNetwork("lan")).Attachments[0].Address, "192.0.2.51")
 	s.refuse(&logv1.AddFloatingAddressOp{Address: "192.0.2.51"}, unmet, text.FloatingInNetwork, "192.0.2.51")
 
-	s.addVM("web", onNetwork("default", &logv1.PortForward{Address: anAddress, HostPort: 8080, GuestPort: 80}))
+	s.addVM("web", onNetwork("default", &blixardv1.PortForward{Address: anAddress, HostPort: 8080, GuestPort: 80}))
 	s.refuse(&logv1.DeleteFloatingAddressOp{Address: anAddress}, unmet, text.FloatingHasPorts, anAddress, "web")
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	s.accept(&logv1.DeleteFloatingAddressOp{Address: anAddress})

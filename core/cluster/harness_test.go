@@ -37,6 +37,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestStatelessVMLeavesAFencedHost(t *testing.T) {
@@ -89,7 +90,7 @@ func newScene(t testingT, hosts ...string) *scene {
 		ClusterId: "c", Generation: 7, Settings: sceneSettings(),
 		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level},
 	})
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
 	for _, name := range hosts {
 		s.addHost(name)
 	}
@@ -103,7 +104,7 @@ func newScene(t testingT, hosts ...string) *scene {
 }
 
 // webScene returns the hosts ant and bee. The VM web runs on ant.
-func webScene(t *testing.T, spec *logv1.VMSpec) *scene {
+func webScene(t *testing.T, spec *blixardv1.VMSpec) *scene {
 	s := newScene(t, "ant", "bee")
 	s.runVM("web", spec)
 	return s
@@ -171,7 +172,7 @@ func (s *scene) addHost(name string, changes ...fields) uint64 {
 func defaultFacts() *logv1.HostFacts {
 	return &logv1.HostFacts{
 		Capacity:    &logv1.Resources{Vcpus: 2, MemoryMib: 2048, DiskMib: 1000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: kindQEMU}},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: kindQEMU}},
 		HoldsForks:  true,
 	}
 }
@@ -320,20 +321,20 @@ func (s *scene) ignore(op proto.Message) *logv1.Response {
 
 // addVM creates a VM. It then empties the written spec, so that a test notices code that reads the
 // written spec instead of the effective one. The two differ for a container image.
-func (s *scene) addVM(name string, spec *logv1.VMSpec) *logv1.VM {
+func (s *scene) addVM(name string, spec *blixardv1.VMSpec) *logv1.VM {
 	s.t.Helper()
 	vm := s.accept(createCmd(name, spec)).GetVm()
 	if s.keepsWrittenSpecs {
 		return vm
 	}
 
-	vm = edited(vm, fields{"WrittenSpec": &logv1.VMSpec{}})
+	vm = edited(vm, fields{"WrittenSpec": &blixardv1.VMSpec{}})
 	s.lastTx().putRecord(vmKey(name), vm)
 	return vm
 }
 
 // runVM creates a VM as addVM does, and reports it as running.
-func (s *scene) runVM(name string, spec *logv1.VMSpec) *logv1.VM {
+func (s *scene) runVM(name string, spec *blixardv1.VMSpec) *logv1.VM {
 	s.t.Helper()
 	s.addVM(name, spec)
 	s.observe(name)

@@ -8,29 +8,30 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestHealthIsValidatedAndRecorded(t *testing.T) {
-	tcp := func(host string, port uint32) *logv1.Health {
-		return &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: host, Port: port}}}
+	tcp := func(host string, port uint32) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: port}}}
 	}
-	get := func(path string, status uint32) *logv1.Health {
-		return &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Port: 80, Path: path, Status: status}}}
+	get := func(path string, status uint32) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Port: 80, Path: path, Status: status}}}
 	}
-	with := func(h *logv1.Health, change func(*logv1.Health)) *logv1.Health {
+	with := func(h *blixardv1.Health, change func(*blixardv1.Health)) *blixardv1.Health {
 		change(h)
 		return h
 	}
 	for i, c := range []struct {
-		health *logv1.Health
+		health *blixardv1.Health
 		field  string // the invalid field, or ""
 	}{
 		{tcp("", 80), ""},
 		{tcp("fd00::1", 80), ""},
 		{get("/ready?x=1", 204), ""},
-		{&logv1.Health{Probe: &logv1.Health_Process{}}, ""},
-		{&logv1.Health{}, "spec.health"},
+		{&blixardv1.Health{Probe: &blixardv1.Health_Process{}}, ""},
+		{&blixardv1.Health{}, "spec.health"},
 		{tcp("web.example", 80), "spec.health.tcp.host"},
 		{tcp("fe80::1%eth0", 80), "spec.health.tcp.host"},
 		{tcp("", 0), "spec.health.tcp.port"},
@@ -38,12 +39,14 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		{get("ready", 0), "spec.health.http.path"},
 		{get("/a b", 0), "spec.health.http.path"},
 		{get("/", 99), "spec.health.http.status"},
-		{&logv1.Health{Probe: &logv1.Health_Agent{}}, "spec.health.agent"},
-		{with(tcp("", 80), func(h *logv1.Health) { h.IntervalMs = 999 }), "spec.health.interval_ms"},
-		{with(tcp("", 80), func(h *logv1.Health) { h.IntervalMs, h.TimeoutMs = 1000, 1001 }), "spec.health.timeout_ms"},
-		{with(tcp("", 80), func(h *logv1.Health) { h.TimeoutMs = 99 }), "spec.health.timeout_ms"},
-		{with(tcp("", 80), func(h *logv1.Health) { h.UnhealthyThreshold = 101 }), "spec.health.unhealthy_threshold"},
-		{with(tcp("", 80), func(h *logv1.Health) { h.StartPeriodMs = 1 << 30 }), "spec.health.start_period_ms"},
+		{&blixardv1.Health{Probe: &blixardv1.Health_Agent{}}, "spec.health.agent"},
+		{with(tcp("", 80), func(h *blixardv1.Health) { h.Interval = blixardv1.Milliseconds(999) }), "spec.health.interval"},
+		{with(tcp("", 80), func(h *blixardv1.Health) {
+			h.Interval, h.Timeout = blixardv1.Milliseconds(1000), blixardv1.Milliseconds(1001)
+		}), "spec.health.timeout"},
+		{with(tcp("", 80), func(h *blixardv1.Health) { h.Timeout = blixardv1.Milliseconds(99) }), "spec.health.timeout"},
+		{with(tcp("", 80), func(h *blixardv1.Health) { h.UnhealthyThreshold = 101 }), "spec.health.unhealthy_threshold"},
+		{with(tcp("", 80), func(h *blixardv1.Health) { h.StartPeriod = blixardv1.Milliseconds(1 << 30) }), "spec.health.start_period"},
 	} {
 		spec := createOp("a", 64, 1).GetCreateVm().Spec
 		spec.Health = c.health
@@ -52,27 +55,27 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		}
 	}
 	// A loopback address reaches an image VM only through a forwarded port.
-	forward := func(p *logv1.PortForward) []*logv1.Interface {
-		return []*logv1.Interface{{Ports: []*logv1.PortForward{p}}}
+	forward := func(p *blixardv1.PortForward) []*blixardv1.Interface {
+		return []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{p}}}
 	}
 	for i, c := range []struct {
 		host     string
 		port     uint32
-		networks []*logv1.Interface
+		networks []*blixardv1.Interface
 		refused  string
 	}{
-		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), ""},
-		{"127.0.0.1", 80, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
-		{"127.0.0.1", 81, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
-		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_UDP}), "ProbeReachesHost"},
-		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), "ProbeReachesHost"},
-		{"127.0.0.2", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), ""},
-		{"::1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
+		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), ""},
+		{"127.0.0.1", 80, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
+		{"127.0.0.1", 81, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
+		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Protocol: blixardv1.Protocol_PROTOCOL_UDP}), "ProbeReachesHost"},
+		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), "ProbeReachesHost"},
+		{"127.0.0.2", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), ""},
+		{"::1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
 		{"0.0.0.0", 80, nil, "ProbeReachesHost"},
 		{"10.1.0.5", 80, nil, ""},
 	} {
 		spec := imageSpec()
-		spec.Networks, spec.Health = c.networks, tcp(c.host, c.port)
+		spec.Interfaces, spec.Health = c.networks, tcp(c.host, c.port)
 		err := vmspec.ValidateVM("a", spec)
 		if err.GetReason() != c.refused || err != nil && err.Field != "spec.health.tcp.host" {
 			t.Errorf("%d: %v", i, err)
@@ -80,23 +83,23 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	}
 	// Without a named hypervisor, an agent probe selects one that supports the agent.
 	agent := imageSpec()
-	agent.Health = &logv1.Health{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}}
+	agent.Health = &blixardv1.Health{Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}}
 	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent: %v", err)
 	}
 	if able := hypervisor.Names(vmspec.Kinds(agent, vmspec.Wanted(agent))); able != "QEMU, cloud-hypervisor or Firecracker" {
 		t.Errorf("agent: it may be run by %s", able)
 	}
-	agent.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	agent.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent under Firecracker: %v", err)
 	}
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	cmd := createOp("a", 64, 1)
-	cmd.GetCreateVm().Spec.Health = with(get("", 0), func(h *logv1.Health) { h.IntervalMs = 2000 })
+	cmd.GetCreateVm().Spec.Health = with(get("", 0), func(h *blixardv1.Health) { h.Interval = blixardv1.Milliseconds(2000) })
 	h := s.request(cmd).GetVm().GetSpec().GetHealth()
-	if h.StartPeriodMs != 30_000 || h.TimeoutMs != 2000 || h.HealthyThreshold != 1 || h.UnhealthyThreshold != 3 || h.GetHttp().Path != "/" || h.GetHttp().Host != "127.0.0.1" {
+	if h.StartPeriodMs() != 30_000 || h.TimeoutMs() != 2000 || h.HealthyThreshold != 1 || h.UnhealthyThreshold != 3 || h.GetHttp().Path != "/" || h.GetHttp().Host != "127.0.0.1" {
 		t.Errorf("completed: %v", h)
 	}
 	// Only a change of health adds an event.
@@ -193,18 +196,18 @@ func TestLastEndNamesReasonOrExitCode(t *testing.T) {
 
 func TestHealthDefaultsKeepGivenValues(t *testing.T) {
 	const (
-		defaults = `"startPeriodMs":30000,"intervalMs":10000,"timeoutMs":5000,"healthyThreshold":1,"unhealthyThreshold":3`
-		own      = `"startPeriodMs":7,"intervalMs":2000,"healthyThreshold":4,"unhealthyThreshold":5`
+		defaults = `"startPeriod":"30s","interval":"10s","timeout":"5s","healthyThreshold":1,"unhealthyThreshold":3`
+		own      = `"startPeriod":"0.007s","interval":"2s","healthyThreshold":4,"unhealthyThreshold":5`
 	)
 	for _, c := range []struct{ source, given, want string }{
-		{"image", `"tcp":{}`, `"tcp":{},` + defaults},
-		{"image", `"http":{}`, `"http":{"path":"/"},` + defaults},
+		{"boot", `"tcp":{}`, `"tcp":{},` + defaults},
+		{"boot", `"http":{}`, `"http":{"path":"/"},` + defaults},
 		{"process", `"tcp":{}`, `"tcp":{"host":"127.0.0.1"},` + defaults},
 		{"process", `"http":{"path":"/up"}`, `"http":{"host":"127.0.0.1","path":"/up"},` + defaults},
-		{"process", `"tcp":{"host":"::1"},` + own, `"tcp":{"host":"::1"},"timeoutMs":2000,` + own},
-		{"process", `"http":{"host":"::1"},"timeoutMs":150,` + own, `"http":{"host":"::1","path":"/"},"timeoutMs":150,` + own},
+		{"process", `"tcp":{"host":"::1"},` + own, `"tcp":{"host":"::1"},"timeout":"2s",` + own},
+		{"process", `"http":{"host":"::1"},"timeout":"0.15s",` + own, `"http":{"host":"::1","path":"/"},"timeout":"0.15s",` + own},
 	} {
-		spec := func(health string) *logv1.VMSpec { return specOf(t, `{"`+c.source+`":{},"health":{`+health+`}}`) }
+		spec := func(health string) *blixardv1.VMSpec { return specOf(t, `{"`+c.source+`":{},"health":{`+health+`}}`) }
 		wantProto(t, New().withDefaults(spec(c.given)).Health, spec(c.want).Health)
 	}
 }

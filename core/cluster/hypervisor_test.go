@@ -9,11 +9,12 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func specOf(t *testing.T, text string) *logv1.VMSpec {
+func specOf(t *testing.T, text string) *blixardv1.VMSpec {
 	t.Helper()
-	s := &logv1.VMSpec{}
+	s := &blixardv1.VMSpec{}
 	if err := protojson.Unmarshal([]byte(text), s); err != nil {
 		t.Fatal(err)
 	}
@@ -24,12 +25,12 @@ func specOf(t *testing.T, text string) *logv1.VMSpec {
 func TestUnsupportedFeatureIsRefused(t *testing.T) {
 	share := `"shares":[{"tag":"a","source":"/a","mountPoint":"/a"}]`
 	for spec, want := range map[string][2]string{
-		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{` + share + `}}`:                          {"no support for shares in Firecracker", "use QEMU or cloud-hypervisor, or remove this from the spec"},
-		`{"nixos":{"networks":[{"user":{}}]}}`:                                                     {"no support for user network in cloud-hypervisor", "use QEMU, or remove this from the spec"},
-		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{"networks":[{"user":{}}],` + share + `}}`: {"no support for shares in Firecracker", "use QEMU, or remove this from the spec"},
-		`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`:                        {"QEMU can't run this kind of VM", "use process"},
-		`{"health":{"agent":{}},"process":{"argv":["/bin/true"]}}`:                                 {"no support for agent in process", "no hypervisor supports all parts of this spec: remove some"},
-		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"ref":"github:a/b"}}`:                         {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
+		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{},` + share + `}`:                            {"no support for shares in Firecracker", "use QEMU or cloud-hypervisor, or remove this from the spec"},
+		`{"nixos":{},"interfaces":[{"user":{}}]}`:                                                     {"no support for user network in cloud-hypervisor", "use QEMU, or remove this from the spec"},
+		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{},"interfaces":[{"user":{}}],` + share + `}`: {"no support for shares in Firecracker", "use QEMU, or remove this from the spec"},
+		`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`:                           {"QEMU can't run this kind of VM", "use process"},
+		`{"health":{"agent":{}},"process":{"argv":["/bin/true"]}}`:                                    {"no support for agent in process", "no hypervisor supports all parts of this spec: remove some"},
+		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"ref":"github:a/b"}}`:                            {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
 	} {
 		err := vmspec.ValidateVM("web", specOf(t, spec))
 		if err.GetMessage() != want[0] || err.GetAdvice() != want[1] {
@@ -46,23 +47,23 @@ func (s *scene) reportHypervisors(usable bool, list ...*logv1.HypervisorFact) {
 }
 
 func TestPlacementRequiresCapableHypervisor(t *testing.T) {
-	qemu := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}
+	qemu := &logv1.HypervisorFact{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}
 	old := &logv1.HypervisorFact{
-		Hypervisor:   logv1.Hypervisor_HYPERVISOR_QEMU,
+		Hypervisor:   blixardv1.Hypervisor_HYPERVISOR_QEMU,
 		Capabilities: []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE},
 	}
-	firecracker := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}
-	process := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}
-	const art = `"kernel":{"digest":"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","size":"1000"}`
+	firecracker := &logv1.HypervisorFact{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}
+	process := &logv1.HypervisorFact{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}
+	const art = `"kernel":{"digest":"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","sizeBytes":"1000"}`
 	for _, c := range []struct {
 		name, spec, why string
 		usable          bool
 		has             []*logv1.HypervisorFact
 	}{
-		{"fits", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `}}`, "", false, []*logv1.HypervisorFact{qemu}},
-		{"none", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{process}},
-		{"less", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `,"disks":[{"name":"a","sizeMib":"1"}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
-		{"agent", `{"health":{"agent":{}},"image":{` + art + `}}`, "", true, []*logv1.HypervisorFact{firecracker}},
+		{"fits", `{"hypervisor":"HYPERVISOR_QEMU","boot":{` + art + `}}`, "", false, []*logv1.HypervisorFact{qemu}},
+		{"none", `{"hypervisor":"HYPERVISOR_QEMU","boot":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{process}},
+		{"less", `{"hypervisor":"HYPERVISOR_QEMU","boot":{` + art + `,"disks":[{"name":"a","sizeBytes":1048576}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
+		{"agent", `{"health":{"agent":{}},"boot":{` + art + `}}`, "", true, []*logv1.HypervisorFact{firecracker}},
 		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process)", true, []*logv1.HypervisorFact{qemu}},
 		// A Nix runner includes its hypervisor, but may still need KVM.
 		{"nixos", `{"nixos":{}}`, "has no usable KVM, which cloud-hypervisor needs", false, []*logv1.HypervisorFact{qemu}},
@@ -103,7 +104,7 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 	s.request(&logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)})
 	vm := s.VM("f")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}
+	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}
 	s.sendReport("n1", o)
 	e, _ := s.Explain("f", 0)
 	if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != "has no usable KVM, which Firecracker needs" {
@@ -115,7 +116,7 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
-	s.request(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
+	s.request(createOp("a", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
 	pause := func(name string, paused bool) *logv1.Error {
 		return s.request(&logv1.PauseOp{Name: name, Paused: paused}).GetError()
 	}
@@ -176,7 +177,7 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 	// A pause is refused if the host's hypervisor does not support it.
 	power(true, false)
 	s.reportHypervisors(true, &logv1.HypervisorFact{
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Capabilities: []logv1.Capability{logv1.Capability_CAPABILITY_PROGRAM},
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Capabilities: []logv1.Capability{logv1.Capability_CAPABILITY_PROGRAM},
 	})
 	if err := pause("a", true); err.GetMessage() != "the VM a can't be paused: the process on its host n1 does not support pause" {
 		t.Error(err)

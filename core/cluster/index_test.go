@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/schedule"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // wantIndexesFollow stores each version of a record after each other one. The indexes must
@@ -91,7 +92,7 @@ func TestPendingVMsAreOrderedByPriorityAndAge(t *testing.T) {
 		created  int64
 		uid      string
 	}{{math.MaxInt32, 9, "7-9"}, {1, 8, "7-8"}, {0, 5, "7-7"}, {0, 6, "7-5"}, {0, 6, "7-6"}, {-1, 4, "7-4"}, {math.MinInt32, 3, "7-3"}} {
-		key := pendingKey(&logv1.VM{Uid: c.uid, Spec: &logv1.VMSpec{Priority: c.priority}, CreateTime: &timestamppb.Timestamp{Seconds: c.created}})
+		key := pendingKey(&logv1.VM{Uid: c.uid, Spec: &blixardv1.VMSpec{Priority: c.priority}, CreateTime: &timestamppb.Timestamp{Seconds: c.created}})
 		if key <= last {
 			t.Errorf("%v comes too early", c)
 		}

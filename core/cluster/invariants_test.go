@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // These invariants hold after every entry. scene.apply checks them.
@@ -207,7 +208,7 @@ func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 // checkReferences recounts the references of each artifact.
 func (s *scene) checkReferences() string {
 	uses := map[string]uint32{}
-	add := func(spec *logv1.VMSpec, pins *logv1.Pins) {
+	add := func(spec *blixardv1.VMSpec, pins *logv1.Pins) {
 		for _, a := range record.InputArtifacts(spec, pins) {
 			uses[a.Digest]++
 		}

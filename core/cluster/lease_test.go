@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // If a host loses holds_forks, its process VMs get the long lease. So do its Nix runners, which are
@@ -20,7 +21,7 @@ func TestLosingHoldsForksLoosensLeases(t *testing.T) {
 	report()
 	s.request(createOp("a", 64, 1))
 	flake := createOp("b", 64, 1)
-	flake.GetCreateVm().Spec.Source = &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}}}
+	flake.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}
 	s.request(flake)
 	for _, name := range []string{"a", "b"} {
 		if l := s.VM(name).GetPlacement().GetLease(); l != logv1.LeaseClass_LEASE_CLASS_SHORT {

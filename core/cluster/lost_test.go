@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestConfirmOffNeedsUnresponsiveHost(t *testing.T) {
@@ -91,7 +92,7 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	}
 	for _, c := range []struct {
 		node  fields
-		how   logv1.OnHostLoss
+		how   blixardv1.OnHostLoss
 		lease logv1.LeaseClass
 		want  string
 	}{

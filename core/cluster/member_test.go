@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A server that is still joining does not count.
@@ -38,7 +39,7 @@ func TestDeleteOnFencedHostUpdatesNode(t *testing.T) {
 	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1})
 	host := s.NodeByName("n2").Id
 	s.bootHost("n2")
-	s.request(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_WAIT))
+	s.request(createOp("a", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))
 	s.fence("n2", epochFenced, epochFencedLong)
 	if s.VM("a").GetPlacement() == nil {
 		t.Fatal("it does not wait for its host")
@@ -133,8 +134,8 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 	full.refuse(op, codePrecondition, text.NodeHasVolumes, 1, "bee")
 	full.loseHost("bee")
 
-	for _, a := range []*logv1.Artifact{aKernel, {Digest: lock1, Size: 9}} {
-		s.apply(&logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: op.NodeId})
+	for _, a := range []*blixardv1.ImageRef{aKernel, {Digest: lock1, SizeBytes: 9}} {
+		s.apply(&logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: op.NodeId})
 	}
 	wantFields(t, s.accept(op).GetNode(), fields{"Name": "bee", "Host": nil})
 	s.wantEvents(event{"NodeRemoved", "", "bee", text.NodeRemoved.With()})

@@ -169,7 +169,7 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 		return text.HostHypervisorCannot.With(kind.Name, p.Node), offline
 	case len(vm.Spec.GetDevices())+len(p.Devices) > 0:
 		return text.DevicesStay.With(p.Node), offline
-	case len(vm.Spec.Shares) > 0:
+	case len(vm.Spec.AttachedShares()) > 0:
 		return text.SharesStay.With(p.Node), offline
 	case vm.Paused:
 		return text.IsPaused.With(), text.ResumeFirst.With(vm.Name)

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -32,7 +33,7 @@ func (m *moves) setUp(t *rapid.T, s *scene) {
 // createRunning creates an image VM and reports it as running.
 func (s *scene) createRunning(name string, memory uint64) {
 	spec := imageSpec()
-	spec.MemoryMib, spec.OnHostLoss = memory, 1
+	spec.MemoryBytes, spec.OnHostLoss = memory*blixardv1.MiB, 1
 	s.accept(&logv1.CreateVMOp{Name: name, Spec: spec})
 	s.observe(name)
 }
@@ -257,15 +258,15 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 	s.request(&logv1.CancelMigrationOp{Name: "web"})
 	s.observeOther("web", asRemoved)
 	s.observe("web")
-	update := func(change func(*logv1.VMSpec)) {
+	update := func(change func(*blixardv1.VMSpec)) {
 		t.Helper()
 		spec := vmspec.AsRequest(clone(s.VM("web").Spec))
 		change(spec)
 		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
 	}
-	update(func(spec *logv1.VMSpec) { spec.MemoryMib, spec.Vcpus = 300, 2 })
+	update(func(spec *blixardv1.VMSpec) { spec.MemoryBytes, spec.Vcpus = 300<<20, 2 })
 	s.accept(&logv1.MigrateVMOp{Name: "web", To: "n2"})
-	if a, is := s.assigned("n2", "web"), s.assigned("n1", "web"); a.Spec.MemoryMib != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMib != 300 || is.SpecGeneration != 2 {
+	if a, is := s.assigned("n2", "web"), s.assigned("n1", "web"); a.Spec.MemoryMiB() != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMiB() != 300 || is.SpecGeneration != 2 {
 		t.Fatalf("the target is told %v, the source %v", a, is)
 	}
 	if held := s.NodeByName("n2").Host.GetAllocated(); held.GetMemoryMib() != 500 || held.GetVcpus() != 2 {
@@ -283,14 +284,14 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 	vm = s.wantMigration("n1", handedOver)
 	s.sendSwitch(vm, vm.Migration.Id, s.term)
 	vm = s.wantMigration("n2", switched)
-	if a := s.assigned("n2", "web"); a.Spec.MemoryMib != 300 || a.SpecGeneration != 2 {
+	if a := s.assigned("n2", "web"); a.Spec.MemoryMiB() != 300 || a.SpecGeneration != 2 {
 		t.Fatalf("where it runs %v is told", a)
 	}
 	s.observeOther("web", asRemoved)
 	o := observationOf(s.VM("web"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 1
 	s.sendReport(s.VM("web").Placement.Node, o)
-	update(func(spec *logv1.VMSpec) { spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER })
+	update(func(spec *blixardv1.VMSpec) { spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER })
 	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: "n3"}); !strings.Contains(r.GetError().GetMessage(), "the VM runs with an earlier spec") {
 		t.Errorf("with another policy: %v", r.GetError())
 	}
@@ -456,7 +457,7 @@ func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 		t.Errorf("a program: %v", r.Error)
 	}
 	spec := imageSpec()
-	spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
+	spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 	s.request(&logv1.CreateVMOp{Name: "db", Spec: spec})
 	s.observe("db")
 	r := s.request(&logv1.MigrateVMOp{Name: "db"})
@@ -799,8 +800,8 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 		{fields{"Placement.Hypervisor": 99}, text.HypervisorUnknown.With(), offline},
 		{fields{"Placement.Hypervisor": kindFirecracker}, hypervisor.Get(kindFirecracker).Why(logv1.Capability_CAPABILITY_MIGRATE), offline},
 		{fields{"Placement.Devices": []*logv1.Device{{}}}, text.DevicesStay.With("ant"), offline},
-		{fields{"Placement.Devices": []*logv1.Device{{}}, "Spec.Devices": []*logv1.DeviceRequest{{}}}, text.DevicesStay.With("ant"), offline},
-		{fields{"Spec.Shares": []*logv1.Share{{ReadOnly: true}}}, text.SharesStay.With("ant"), offline},
+		{fields{"Placement.Devices": []*logv1.Device{{}}, "Spec.Devices": []*blixardv1.DeviceRequest{{}}}, text.DevicesStay.With("ant"), offline},
+		{fields{"Spec.Shares": []*blixardv1.Share{{ReadOnly: true}}}, text.SharesStay.With("ant"), offline},
 		{fields{"Paused": true}, text.IsPaused.With(), text.ResumeFirst.With("web")},
 		{fields{"Status.Phase": vmStarting}, text.IsNotRunning.With("starting"), text.WaitOr.With(offline)},
 	}...)
@@ -818,13 +819,13 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
 		{fields{"Runner.Stays": "odd"}, "odd", offline},
 		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), text.CreateElsewhereAndCopy.With()},
-		{fields{"Spec": flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), text.CreateElsewhereAndCopy.With()},
+		{fields{"Spec": flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), text.CreateElsewhereAndCopy.With()},
 	}...)
 }
 
 func TestLiveTargetMustMatchSource(t *testing.T) {
 	image, system := webScene(t, statelessSpec()), webScene(t, systemSpec())
-	image.accept(updateCmd("web", statelessSpec(fields{"Vcpus": 1, "MemoryMib": 64}))) // the running size counts
+	image.accept(updateCmd("web", statelessSpec(fields{"Vcpus": 1, "MemoryBytes": 64 << 20}))) // the running size counts
 	version := func(v string) fields { return fields{"Hypervisors.1.Version": v} }
 	kvm, space := func(usable bool) fields { return fields{"Kvm.Usable": usable} }, fields{"PortSpace": "one"}
 	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))

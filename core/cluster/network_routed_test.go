@@ -9,17 +9,18 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // publishedSpec returns a spec on the default network that publishes ports.
-func publishedSpec(ports ...*logv1.PortForward) *logv1.VMSpec {
+func publishedSpec(ports ...*blixardv1.PortForward) *blixardv1.VMSpec {
 	w := networkInterface("default")
 	w.Ports = ports
 	return imageSpec(w)
 }
 
-func tcpPort(port uint32) *logv1.PortForward {
-	return &logv1.PortForward{HostPort: port, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_TCP}
+func tcpPort(port uint32) *blixardv1.PortForward {
+	return &blixardv1.PortForward{HostPort: port, GuestPort: 80, Protocol: blixardv1.Protocol_PROTOCOL_TCP}
 }
 
 // changeNetwork reports a host's networking with a change.
@@ -79,7 +80,7 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 	web := s.accept(createCmd("web", publishedSpec(tcpPort(8080)))).GetVm()
 	row := &logv1.Endpoint{Uid: web.Uid, Name: "web", NodeId: s.id("ant"), Interfaces: []*logv1.EndpointInterface{{
 		Network: "default", Mac: web.Attachments[0].Mac, Address: "10.210.0.3", Address6: web.Attachments[0].Address6,
-		Ports: []*logv1.PortForward{tcpPort(8080)},
+		Ports: []*blixardv1.PortForward{tcpPort(8080)},
 	}}}
 	wantList(t, s.tableSince(s.index-1).Endpoints, row)
 	s.accept(updateCmd("web", imageSpec(networkInterface("none"))))
@@ -99,16 +100,16 @@ func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
 	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.Port, r.Addresses = 7000, []string{"192.168.1.70/24"} })
 	s.request(&logv1.CreateNetworkOp{Name: "inner", Spec: &logv1.NetworkSpec{Internal: true}})
 	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
-	s.accept(createCmd("db", publishedSpec(&logv1.PortForward{HostPort: 5000, GuestPort: 5000, Count: 10, Address: "192.168.1.70"})))
-	const field = "spec.networks[0].ports[0]"
+	s.accept(createCmd("db", publishedSpec(&blixardv1.PortForward{HostPort: 5000, GuestPort: 5000, Count: 10, Address: "192.168.1.70"})))
+	const field = "spec.interfaces[0].ports[0]"
 	s.refuseField(createCmd("web", publishedSpec(tcpPort(5009))), codePrecondition, field, text.PortIsPublished, "5009/tcp", "db")
-	s.refuseField(createCmd("web", publishedSpec(&logv1.PortForward{HostPort: 6999, GuestPort: 1, Count: 2})),
+	s.refuseField(createCmd("web", publishedSpec(&blixardv1.PortForward{HostPort: 6999, GuestPort: 1, Count: 2})),
 		codePrecondition, field, text.PortOfNode, 7000, "bee")
-	s.refuseField(createCmd("web", publishedSpec(&logv1.PortForward{HostPort: 80, GuestPort: 80, Address: "192.168.1.7"})),
+	s.refuseField(createCmd("web", publishedSpec(&blixardv1.PortForward{HostPort: 80, GuestPort: 80, Address: "192.168.1.7"})),
 		codePrecondition, field+".address", text.PortAddressUnknown, "192.168.1.7")
 	for network, reason := range map[string]*text.Template{"inner": text.PortsOnInternal, "lan": text.PortsOnBridge} {
 		spec := publishedSpec(tcpPort(80))
-		spec.Networks[0].Network = network
+		spec.Interfaces[0].Kind = blixardv1.OnNetwork(network)
 		s.refuseField(createCmd("web", spec), codePrecondition, field, reason, network)
 	}
 	s.accept(&logv1.DeleteVMOp{Name: "db"}) // its host has not removed it yet
@@ -123,14 +124,14 @@ func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
 		return cmd
 	}
 	s.refuseField(asEditor(createCmd("web", publishedSpec(tcpPort(1023)))), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
-		"spec.networks[0].ports[0]", text.PortIsPrivileged, 1023, 1024)
+		"spec.interfaces[0].ports[0]", text.PortIsPrivileged, 1023, 1024)
 	s.accept(createCmd("web", publishedSpec(tcpPort(80))))
 	s.accept(asEditor(updateCmd("web", publishedSpec(tcpPort(80), tcpPort(1024)))))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{UnprivilegedPortStart: 443}})
 	s.accept(asEditor(createCmd("tls", publishedSpec(tcpPort(443)))))
 
-	many := func(first, count uint32) *logv1.VMSpec {
-		return publishedSpec(&logv1.PortForward{HostPort: first, GuestPort: first, Count: count})
+	many := func(first, count uint32) *blixardv1.VMSpec {
+		return publishedSpec(&blixardv1.PortForward{HostPort: first, GuestPort: first, Count: count})
 	}
 	const denied = logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
 	s.refuse(asEditor(createCmd("calls", many(2000, 1001))), denied, text.TooManyPorts, 1001, 1004, 1000, 10_000)
@@ -158,8 +159,8 @@ func TestHostPortsAreAllowedAndClosed(t *testing.T) {
 	s := equippedScene(t)
 	op := &logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 5432}, {Port: 5432, Count: 1}}}
 	s.accept(op)
-	wantList(t, s.tableSince(s.index - 1).Networks[0].Spec.HostPorts, &logv1.PortRange{Port: 5432, Count: 1, Protocol: logv1.Protocol_PROTOCOL_TCP})
-	s.refuseField(createCmd("db", publishedSpec(tcpPort(5432))), codePrecondition, "spec.networks[0].ports[0]", text.PortIsAllowed, "5432/tcp", "default")
+	wantList(t, s.tableSince(s.index - 1).Networks[0].Spec.HostPorts, &logv1.PortRange{Port: 5432, Count: 1, Protocol: blixardv1.Protocol_PROTOCOL_TCP})
+	s.refuseField(createCmd("db", publishedSpec(tcpPort(5432))), codePrecondition, "spec.interfaces[0].ports[0]", text.PortIsAllowed, "5432/tcp", "default")
 	s.accept(createCmd("web", publishedSpec(tcpPort(8080))))
 	s.refuse(&logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 8000, Count: 100}}},
 		codePrecondition, text.PortIsPublished, "8080/tcp", "web")
@@ -203,10 +204,10 @@ func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
 	s := equippedScene(t)
 	s.changeNetwork("ant", func(r *logv1.HostNetwork) { r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS })
 	limited, nixos := publishedSpec(), publishedSpec()
-	limited.Networks[0].Send = &logv1.Bandwidth{BytesPerSecond: 1 << 20}
-	nixos.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
+	limited.Interfaces[0].Send = &blixardv1.Bandwidth{BytesPerSecond: 1 << 20}
+	nixos.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
 	for name, c := range map[string]struct {
-		spec *logv1.VMSpec
+		spec *blixardv1.VMSpec
 		why  []string
 	}{
 		"plain":   {publishedSpec(), nil},

@@ -13,9 +13,10 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-var aKernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
+var aKernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 
 // networkScene returns a cluster with one large host, a kernel, and the network lan.
 func networkScene(t testingT, cidr string) *scene {
@@ -30,25 +31,27 @@ func networkScene(t testingT, cidr string) *scene {
 }
 
 // imageSpec returns a spec with exactly these interfaces.
-func imageSpec(list ...*logv1.Interface) *logv1.VMSpec {
+func imageSpec(list ...*blixardv1.Interface) *blixardv1.VMSpec {
 	if len(list) == 0 {
 		list = noInterfaces()
 	}
-	return &logv1.VMSpec{
-		MemoryMib: 64, Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: aKernel}}, Networks: list,
+	return &blixardv1.VMSpec{
+		MemoryBytes: 64 << 20, Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: aKernel}}, Interfaces: list,
 	}
 }
 
-func noInterfaces() []*logv1.Interface { return []*logv1.Interface{{Network: vmspec.NoNetwork}} }
-
-func networkInterface(network string) *logv1.Interface {
-	return &logv1.Interface{Network: network}
+func noInterfaces() []*blixardv1.Interface {
+	return []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(vmspec.NoNetwork)}}
 }
 
-func defaultInterface(ports ...uint32) *logv1.Interface {
-	i := &logv1.Interface{Network: vmspec.DefaultNetwork}
+func networkInterface(network string) *blixardv1.Interface {
+	return &blixardv1.Interface{Kind: blixardv1.OnNetwork(network)}
+}
+
+func defaultInterface(ports ...uint32) *blixardv1.Interface {
+	i := &blixardv1.Interface{Kind: blixardv1.OnNetwork(vmspec.DefaultNetwork)}
 	for _, p := range ports {
-		i.Ports = append(i.Ports, &logv1.PortForward{HostPort: p, GuestPort: 80})
+		i.Ports = append(i.Ports, &blixardv1.PortForward{HostPort: p, GuestPort: 80})
 	}
 	return i
 }
@@ -98,7 +101,7 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 			}
 			switch rapid.SampledFrom([]string{"one", "two", "fixed", "delete", "delete", "asked"}).Draw(t, "what") {
 			case "one", "two":
-				list := []*logv1.Interface{networkInterface("lan")}
+				list := []*blixardv1.Interface{networkInterface("lan")}
 				want := []string{lowest()}
 				if rapid.Bool().Draw(t, "second") {
 					list, want = append(list, networkInterface("lan")), append(want, lowest())
@@ -195,7 +198,7 @@ func TestVMKeepsAddressUntilDeleted(t *testing.T) {
 	s.request(createCmd("a", imageSpec(networkInterface("lan"))))
 	s.request(createCmd("b", imageSpec(networkInterface("lan"))))
 	mac := s.VM("b").Attachments[0].Mac
-	update := func(list ...*logv1.Interface) *logv1.Error {
+	update := func(list ...*blixardv1.Interface) *logv1.Error {
 		return s.request(&logv1.UpdateVMOp{Name: "b", Spec: imageSpec(list...)}).GetError()
 	}
 	if err := update(); err != nil { // remove all interfaces
@@ -270,7 +273,7 @@ func TestPortsArePlaced(t *testing.T) {
 	where := func(vm string) uint64 { return s.VM(vm).GetPlacement().GetNodeId() }
 	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080, 8081)))
 	udp := flakeWithPorts(1, 64, 0, 8080)
-	udp.GetFlake().Config.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
+	udp.GetFlake().Config.Ports[0].Protocol = blixardv1.Protocol_PROTOCOL_UDP
 	s.request(createCmd("udp", udp))
 	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8081)))
 	if where("a") != 1 || where("udp") != 1 || where("b") != 0 {
@@ -388,7 +391,7 @@ func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
 func TestNetworkRequiresHostWithBridges(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
 	f := defaultFacts()
-	f.Capacity, f.Hypervisors = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}, []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}}
+	f.Capacity, f.Hypervisors = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}, []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}}
 	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	s.request(&logv1.CreateNetworkOp{Name: "wan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
 	s.request(createCmd("a", imageSpec(networkInterface("wan"))))
@@ -414,11 +417,11 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	for want, list := range map[string][]*logv1.Interface{
+	for want, list := range map[string][]*blixardv1.Interface{
 		"PortForwardedTwice": {defaultInterface(80, 80)},
 		"OutOfRange":         {defaultInterface(0)},
 		"MACInvalid":         {{Mac: "01:00:00:00:00:01"}},
-		"TooMany":            slices.Repeat([]*logv1.Interface{defaultInterface()}, 9),
+		"TooMany":            slices.Repeat([]*blixardv1.Interface{defaultInterface()}, 9),
 	} {
 		if err := vmspec.ValidateVM("a", imageSpec(list...)); err.GetReason() != want {
 			t.Errorf("%s: %v", want, err)

@@ -5,20 +5,20 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestNixosIsCompleted(t *testing.T) {
 	for spec, want := range map[string]bool{
 		`{"nixos":{}}`: false,
-		`{"nixos":{"volumes":[{"root":{"sizeMib":"64"}}]}}`:                                  true,
-		`{"nixos":{"volumes":[{"data":{"path":"/x","readOnly":true}}]}}`:                     false,
-		`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":"/d"}]}}`:                 true,
-		`{"onHostLoss":"ON_HOST_LOSS_REPLACE","nixos":{"volumes":[{"data":{}}]}}`:            false,
-		`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}}`: false,
+		`{"nixos":{"disks":[{"mountPoint":"/","sizeBytes":67108864}]}}`:                       true,
+		`{"nixos":{"disks":[{"path":"/x","readOnly":true}]}}`:                                 false,
+		`{"nixos":{},"shares":[{"tag":"t","source":"/s","mountPoint":"/d"}]}`:                 true,
+		`{"onHostLoss":"ON_HOST_LOSS_REPLACE","nixos":{"disks":[{}]}}`:                        false,
+		`{"nixos":{},"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}`: false,
 	} {
 		s := New().withDefaults(specOf(t, spec))
-		if vmspec.WaitsForHost(s) != want || s.Hypervisor != logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMib != 512 {
+		if vmspec.WaitsForHost(s) != want || s.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMiB() != 512 {
 			t.Errorf("%s: %v", spec, s)
 		}
 	}
@@ -26,15 +26,15 @@ func TestNixosIsCompleted(t *testing.T) {
 
 func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	const digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-	s := specOf(t, `{"nixos":{"volumes":[{"root":{"sizeMib":"64"}},{"data":{"path":"a.img","sizeMib":"100"}}],
-		"modules":[{"inline":"{ }"},{"file":{"digest":"`+digest+`","size":"1"}}]}}`)
+	s := specOf(t, `{"nixos":{"disks":[{"mountPoint":"/","sizeBytes":67108864},{"path":"a.img","sizeBytes":104857600}],
+		"modules":[{"inline":"{ }"},{"file":{"digest":"`+digest+`","sizeBytes":"1"}}]}}`)
 	if got := New().specNeed(s).DiskMiB; got != 164 {
 		t.Errorf("needs %d MiB", got)
 	}
 	if a := record.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {
 		t.Errorf("artifacts %v", a)
 	}
-	if a := record.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
+	if a := record.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","sizeBytes":"1"}}}`)); len(a) != 1 {
 		t.Errorf("artifacts %v", a)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -54,7 +55,7 @@ func TestPauseNeedsCapableHypervisor(t *testing.T) {
 	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.CannotPause, "web", text.HostHypervisorLacks.With("QEMU", "ant", hypervisor.Name(logv1.Capability_CAPABILITY_PAUSE)))
 	s.accept(pauseCmd("system", true, 0))
 
-	const balloon, process = logv1.Capability_CAPABILITY_BALLOON, logv1.Hypervisor_HYPERVISOR_PROCESS
+	const balloon, process = logv1.Capability_CAPABILITY_BALLOON, blixardv1.Hypervisor_HYPERVISOR_PROCESS
 	for _, c := range []fields{{"Runner.Hypervisor": process}, {"Runner": nil, "Placement.Hypervisor": process}, {"Runner": nil, "Placement": nil, "Spec.Hypervisor": process}} {
 		wantEqual(t, s.whyUnsupported(edited(s.VM("system"), c), balloon), hypervisor.Get(process).Why(balloon))
 	}

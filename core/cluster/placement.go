@@ -12,27 +12,28 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // specNeed returns a spec's requirements for a host.
-func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
+func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 	n := schedule.Need{
 		Resources: schedule.Resources{
 			MilliCPU:  uint64(spec.GetVcpus()) * 1000,
-			MemoryMiB: spec.GetMemoryMib(),
+			MemoryMiB: spec.MemoryMiB(),
 		},
 		Require: spec.GetRequire(),
 		Nix:     vmspec.NixBuilt(spec),
 	}
-	for _, d := range spec.GetImage().GetDisks() {
+	for _, d := range spec.GetBoot().GetDisks() {
 		if vmspec.OwnMount(spec, d.GetName()) == nil {
-			n.DiskMiB += d.GetSizeMib()
+			n.DiskMiB += d.SizeMiB()
 		}
 	}
-	if layers := bootspec.WritableLayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil && !mutant.On("WritableLayerCountedInFull") {
+	if layers := bootspec.WritableLayerMiB(spec.GetBoot()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil && !mutant.On("WritableLayerCountedInFull") {
 		n.DiskMiB -= layers - layers*1000/uint64(s.diskOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
@@ -41,14 +42,14 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	for _, p := range record.HostPorts(spec) {
 		n.Ports = append(n.Ports, placement.PortOf(p))
 	}
-	for _, w := range spec.GetNetworks() {
+	for _, w := range spec.NetworkInterfaces() {
 		if network := s.Network(w.GetNetwork()); network.GetSpec().GetBridge() != "" {
 			n.Bridges = true
 		} else if network != nil {
 			n.Networks, n.Limits = append(n.Networks, network.Name), n.Limits || w.Send != nil || w.Receive != nil
 		}
 	}
-	n.Shares, n.Directories = len(spec.GetShares()) > 0, bootspec.HostPaths(spec)
+	n.Shares, n.Directories = len(spec.AttachedShares()) > 0, bootspec.HostPaths(spec)
 	wants := vmspec.Wanted(spec)
 	for _, c := range wants.List() {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
@@ -148,9 +149,9 @@ func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 	}
 	nodes := s.nodesSharingPorts(h.ID)
 	for _, p := range n.Ports {
-		key := &logv1.HostPort{Port: uint32(p.Number), Protocol: logv1.Protocol_PROTOCOL_TCP}
+		key := &logv1.HostPort{Port: uint32(p.Number), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
 		if p.UDP {
-			key.Protocol = logv1.Protocol_PROTOCOL_UDP
+			key.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 		}
 		for i, id := range nodes {
 			by, taken := s.idx.PortOwners.Get(portKey(id, key))
@@ -252,7 +253,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	vm.Placement = &logv1.Placement{
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
-		Hypervisor:  logv1.Hypervisor(hv),
+		Hypervisor:  blixardv1.Hypervisor(hv),
 		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB,
 		Ports: record.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
@@ -314,7 +315,7 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
 	switch class {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
-		return cmp.Or(vm.Spec.GetLeaseMs(), s.meta.GetSettings().GetLeaseMs())
+		return cmp.Or(vm.Spec.LeaseMs(), s.meta.GetSettings().GetLeaseMs())
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
 		return s.meta.GetSettings().GetLongLeaseMs()
 	}

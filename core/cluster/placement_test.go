@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 var placePerEntry = New().retention.PerEntry
@@ -18,7 +19,7 @@ var placePerEntry = New().retention.PerEntry
 func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
 	spec := imageSpec()
-	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	s.accept(&logv1.CreateVMOp{Name: "web", Spec: spec})
 	is := func(reason, message string) {
 		t.Helper()
@@ -41,7 +42,7 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 	small.Vcpus, small.MemoryMib = 0, 32
 	says(func(f *logv1.HostFacts) {
 		f.Capacity = small
-		f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}}
+		f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}}
 	})
 	is(NoHostCan, "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 are needed")
 }
@@ -51,7 +52,7 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 func TestUnplaceableVMsAreReportedAtOnce(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
 	facts := s.Node(1).Host.Facts
-	create := func(name string, change func(*logv1.VMSpec)) *logv1.VMStatus {
+	create := func(name string, change func(*blixardv1.VMSpec)) *logv1.VMStatus {
 		t.Helper()
 		spec := imageSpec()
 		change(spec)
@@ -61,21 +62,21 @@ func TestUnplaceableVMsAreReportedAtOnce(t *testing.T) {
 		return s.VM(name).Status
 	}
 	for name, c := range map[string]struct {
-		change func(*logv1.VMSpec)
+		change func(*blixardv1.VMSpec)
 		why    string
 	}{
-		"memory": {func(spec *logv1.VMSpec) { spec.MemoryMib = facts.Capacity.MemoryMib + 1 }, "has only"},
-		"disk": {func(spec *logv1.VMSpec) {
-			spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: facts.Capacity.DiskMib + 1}}
+		"memory": {func(spec *blixardv1.VMSpec) { spec.MemoryBytes = (facts.Capacity.MemoryMib + 1) * blixardv1.MiB }, "has only"},
+		"disk": {func(spec *blixardv1.VMSpec) {
+			spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: (facts.Capacity.DiskMib + 1) * blixardv1.MiB}}
 		}, "MiB of disk space, and"},
-		"device": {func(spec *logv1.VMSpec) { spec.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}} }, "has only 0 devices of the kind gpu, and 1 are needed"},
-		"label":  {func(spec *logv1.VMSpec) { spec.Require = map[string]string{"zone": "mars"} }, "does not have the label zone=mars"},
+		"device": {func(spec *blixardv1.VMSpec) { spec.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu"}} }, "has only 0 devices of the kind gpu, and 1 are needed"},
+		"label":  {func(spec *blixardv1.VMSpec) { spec.Require = map[string]string{"zone": "mars"} }, "does not have the label zone=mars"},
 	} {
 		if st := create(name, c.change); st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), c.why) {
 			t.Errorf("%s: %s %q, want %q", name, st.Reason, st.Message, c.why)
 		}
 	}
-	all := func(spec *logv1.VMSpec) { spec.MemoryMib = facts.Capacity.MemoryMib }
+	all := func(spec *blixardv1.VMSpec) { spec.MemoryBytes = facts.Capacity.MemoryMib * blixardv1.MiB }
 	if st := create("first", all); st.Reason != "Placed" {
 		t.Error(st)
 	}
@@ -100,7 +101,7 @@ func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
 	s.wantStatus("web", vmPending, "Placed", text.PlacedUnreported.With("ant"))
 	wantProto(t, s.VM("web").Placement, &logv1.Placement{
 		NodeId: s.id("ant"), Node: "ant", Epoch: 2, Incarnation: &logv1.Incarnation{Generation: 7, Index: s.index}, Hypervisor: kindQEMU,
-		Vcpus: 3, MemoryMib: 300, DiskMib: 70, Ports: []*logv1.HostPort{{Port: 8080, Protocol: logv1.Protocol_PROTOCOL_TCP}},
+		Vcpus: 3, MemoryMib: 300, DiskMib: 70, Ports: []*logv1.HostPort{{Port: 8080, Protocol: blixardv1.Protocol_PROTOCOL_TCP}},
 		Lease: leaseShort, TargetLease: leaseShort, LeaseMs: 15_000, TargetLeaseMs: 15_000,
 	})
 }
@@ -131,7 +132,7 @@ func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 
 func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 	s := newScene(t, "ant", "bee", "cat", "dog")
-	s.addVM("web", statelessSpec(fields{"MemoryMib": 9000}))
+	s.addVM("web", statelessSpec(fields{"MemoryBytes": 9000 << 20}))
 	has := func(hosts string, mib int) string { return hosts + " " + text.HostMemoryOnly.With(mib, 9000, "") }
 	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRun.With(has(text.EachOfMore.With("ant", "bee", 2), 8192)))
 	s.changeFacts("ant", fields{"Capacity.MemoryMib": 100})
@@ -154,11 +155,11 @@ func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 
 func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
 	udp := forwardingSpec(8080)
-	udp.GetFlake().Config.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
-	for why, spec := range map[string]*logv1.VMSpec{
+	udp.GetFlake().Config.Ports[0].Protocol = blixardv1.Protocol_PROTOCOL_UDP
+	for why, spec := range map[string]*blixardv1.VMSpec{
 		text.HostPortTaken.With("8080/tcp", "web"):  forwardingSpec(8080),
 		text.HostPortTaken.With("8080/udp", "web"):  udp,
-		text.HostInterfaceTaken.With("tap7", "web"): flakeSpec(&logv1.MicrovmConfig{HostInterfaces: []string{"tap7"}}),
+		text.HostInterfaceTaken.With("tap7", "web"): flakeSpec(&blixardv1.MicrovmConfig{HostInterfaces: []string{"tap7"}}),
 	} {
 		s := newScene(t, "ant")
 		s.addVM("first", statelessSpec())
@@ -198,7 +199,7 @@ func TestOnlyChangedLeasesAreAssignedAgain(t *testing.T) {
 	s := newScene(t, "ant")
 	wantFields(t, s.addVM("image", statelessSpec()), fields{"Placement.Lease": leaseNone, "Placement.TargetLeaseMs": 0})
 	revision := s.addHost("bee")
-	s.runVM("web", edited(systemSpec(), fields{"LeaseMs": 3_600_000}))
+	s.runVM("web", edited(systemSpec(), fields{"Lease": blixardv1.Milliseconds(3_600_000)}))
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	s.changeFacts("ant", fields{"HoldsForks": false})
 	s.wantVM("image", fields{"AssignmentRevision": revision})
@@ -217,7 +218,7 @@ func TestPlacementContinuesInNextEntry(t *testing.T) {
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	for i := range 2*placePerEntry + 1 {
-		spec := statelessSpec(fields{"MemoryMib": 9000})
+		spec := statelessSpec(fields{"MemoryBytes": 9000 << 20})
 		if i%placePerEntry == 0 || i == 2*placePerEntry-1 {
 			spec = imageSpec()
 		}

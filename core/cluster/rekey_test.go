@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
@@ -42,8 +43,8 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 	s := containerScene(t)
 	s.addVolume("data", 30, "bee")
 	s.executeOrders("bee")
-	spec := containerSpec(&logv1.ContainerImage{Reference: "web"})
-	spec.Volumes, spec.DeleteAfterEnd = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}, true
+	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web"})
+	spec.Volumes, spec.DeleteAfterEnd = []*blixardv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}, true
 	s.runVM("app", spec)
 	s.runVM("db", imageSpec())
 	s.takeSnapshot("snap", "db")
@@ -65,8 +66,8 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 		for _, name := range []string{"app", "db"} {
 			vm := copyVM(s.VM(name))
 			vm.Spec = clone(vm.Spec)
-			if vm.Spec.Secrets = []*logv1.SecretMount{{Secret: "password"}}; reaches {
-				vm.Spec.Devices = []*logv1.DeviceRequest{{}}
+			if vm.Spec.Secrets = []*blixardv1.SecretMount{{Secret: "password"}}; reaches {
+				vm.Spec.Devices = []*blixardv1.DeviceRequest{{}}
 			}
 			s.lastTx().putRecord(vmKey(name), vm)
 		}
@@ -84,8 +85,8 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 	s := equippedScene(t)
 	s.accept(&logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "db", PublicKey: "public", Encrypted: []byte("x")}})
 	probing := func(host string) *logv1.Command {
-		return commandOf(&logv1.CreateVMOp{Name: "web", Spec: &logv1.VMSpec{
-			Networks: []*logv1.Interface{{Address: "10.1.2.3"}}, Health: &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: host}}}}})
+		return commandOf(&logv1.CreateVMOp{Name: "web", Spec: &blixardv1.VMSpec{
+			Interfaces: []*blixardv1.Interface{{Address: "10.1.2.3"}}, Health: &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: host}}}}})
 	}
 	for _, cmd := range []*logv1.Command{
 		commandOf(&logv1.CreateVMOp{Name: "db"}), commandOf(&logv1.CloneSnapshotOp{Vm: "db"}), probing("169.254.169.254"), probing("10.0.0.1"),
@@ -100,14 +101,14 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 
 func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
 	s := equippedScene(t)
-	at := func(address string) *logv1.VMSpec {
-		return &logv1.VMSpec{
-			Networks: []*logv1.Interface{{Address: address}}, Health: &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: "10.1.2.3"}}}}
+	at := func(address string) *blixardv1.VMSpec {
+		return &blixardv1.VMSpec{
+			Interfaces: []*blixardv1.Interface{{Address: address}}, Health: &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: "10.1.2.3"}}}}
 	}
 	for _, name := range []string{"web", "approved", "app"} {
 		s.runVM(name, imageSpec())
 	}
-	put := func(name string, spec, earlier *logv1.VMSpec) {
+	put := func(name string, spec, earlier *blixardv1.VMSpec) {
 		vm := copyVM(s.VM(name))
 		vm.Spec, vm.WrittenSpec = spec, spec
 		s.lastTx().putRecord(vmKey(name), vm)
@@ -115,14 +116,14 @@ func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
 	}
 	put("web", at("10.1.2.3"), at("10.1.2.4"))
 	put("approved", at("10.1.2.4"), at("10.1.2.4"))
-	put("app", &logv1.VMSpec{Devices: []*logv1.DeviceRequest{{}}}, &logv1.VMSpec{Secrets: []*logv1.SecretMount{{Secret: "earlier"}}})
+	put("app", &blixardv1.VMSpec{Devices: []*blixardv1.DeviceRequest{{}}}, &blixardv1.VMSpec{Secrets: []*blixardv1.SecretMount{{Secret: "earlier"}}})
 	for op, want := range map[proto.Message]access.Right{
-		&logv1.UpdateVMOp{Name: "web", Spec: at("10.1.2.4")}:                                                access.ReachHost,
-		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Networks: at("10.1.2.4").Networks}}: access.ReachHost,
-		&logv1.RollbackVMOp{Name: "web"}:                                                                    access.ReachHost,
-		&logv1.PutSecretOp{Name: "earlier", Replace: true}:                                                  access.ReachHost,
-		&logv1.UpdateVMOp{Name: "approved", Merge: true, Spec: &logv1.VMSpec{Priority: 1}}:                  access.Edit,
-		&logv1.RollbackVMOp{Name: "approved"}:                                                               access.Edit,
+		&logv1.UpdateVMOp{Name: "web", Spec: at("10.1.2.4")}:                                                        access.ReachHost,
+		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Interfaces: at("10.1.2.4").Interfaces}}: access.ReachHost,
+		&logv1.RollbackVMOp{Name: "web"}:                                                                            access.ReachHost,
+		&logv1.PutSecretOp{Name: "earlier", Replace: true}:                                                          access.ReachHost,
+		&logv1.UpdateVMOp{Name: "approved", Merge: true, Spec: &blixardv1.VMSpec{Priority: 1}}:                      access.Edit,
+		&logv1.RollbackVMOp{Name: "approved"}:                                                                       access.Edit,
 	} {
 		if got := access.RightFor(s, commandOf(op)); got != want {
 			t.Errorf("%T{%[1]v} requires %s", op, got)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestStatusCopiesObservation(t *testing.T) {
@@ -41,7 +42,7 @@ func TestOutdatedReportsAreIgnored(t *testing.T) {
 
 func TestOldSizeIsFreedWhenNewSpecRuns(t *testing.T) {
 	s := newScene(t, "ant")
-	s.runVM("web", statelessSpec(fields{"MemoryMib": 8000}))
+	s.runVM("web", statelessSpec(fields{"MemoryBytes": 8000 << 20}))
 	s.addVM("db", statelessSpec())
 	s.accept(updateCmd("web", statelessSpec()))
 	s.observe("web", fields{"SpecGeneration": 1})
@@ -69,7 +70,7 @@ func TestOldVolumeIsHeldWhileOldSpecMayRun(t *testing.T) {
 }
 
 func TestDeleteAfterEndCancelsMigration(t *testing.T) {
-	s := webScene(t, statelessSpec(fields{"DeleteAfterEnd": true, "Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}))
+	s := webScene(t, statelessSpec(fields{"DeleteAfterEnd": true, "RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER}))
 	stopping := s.fork()
 	stopping.accept(&logv1.PowerOp{Name: "web"})
 	stopping.observe("web", fields{"Phase": vmStopping})

@@ -27,7 +27,7 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 		}
 		as := clone(g.Spec)
 		if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
-			as.MemoryMib, as.Vcpus = vm.Spec.GetMemoryMib(), vm.Spec.GetVcpus()
+			as.MemoryBytes, as.Vcpus = vm.Spec.GetMemoryBytes(), vm.Spec.GetVcpus()
 		}
 		if vmspec.SameGuest(as, vm.Spec) && logv1.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath() {
 			return g
@@ -58,9 +58,9 @@ func (s *State) describeResize(vm *logv1.VM) string {
 		return strings.Join(list, "; ")
 	}
 	was := history[i].Spec
-	if st.BootedMemoryMib == 0 && was.GetMemoryMib() != vm.Spec.MemoryMib {
+	if st.BootedMemoryMib == 0 && was.MemoryMiB() != vm.Spec.MemoryMiB() {
 		list = append(list, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+
-			"so the new size of %d MiB takes effect at the next start", was.MemoryMib, vm.Spec.MemoryMib))
+			"so the new size of %d MiB takes effect at the next start", was.MemoryMiB(), vm.Spec.MemoryMiB()))
 	}
 	if was.GetVcpus() != vm.Spec.Vcpus {
 		list = append(list, fmt.Sprintf("the number of vCPUs changes from %d to %d at the next start", was.Vcpus, vm.Spec.Vcpus))

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
@@ -25,7 +26,7 @@ func TestMemoryDescribesDifferenceFromSpec(t *testing.T) {
 		{600, 500, 400, "", clauses(ballooned, "the target is 500 MiB, and the guest has been asked", "the next start gives the guest 600 MiB, including the memory for its kernel")},
 		{600, 500, 400, "busy", clauses(ballooned, "the target is 500 MiB, but busy", "the next start gives the guest 600 MiB, including the memory for its kernel")},
 	} {
-		vm := &logv1.VM{Spec: &logv1.VMSpec{MemoryMib: c.spec}, Status: &logv1.VMStatus{BootedMemoryMib: c.booted, MemoryMib: c.has, MemoryMessage: c.message}}
+		vm := &logv1.VM{Spec: &blixardv1.VMSpec{MemoryBytes: c.spec * blixardv1.MiB}, Status: &logv1.VMStatus{BootedMemoryMib: c.booted, MemoryMib: c.has, MemoryMessage: c.message}}
 		wantEqual(t, record.DescribeMemory(vm), text.Sentence(c.want))
 	}
 }
@@ -40,12 +41,12 @@ func TestExplainNamesPendingResize(t *testing.T) {
 		spec, seen fields
 		want       string
 	}{
-		{fields{"MemoryMib": 0}, nil, clauses(placed, memory)},
+		{fields{"MemoryBytes": 0}, nil, clauses(placed, memory)},
 		{fields{"Vcpus": 0}, fields{"Phase": vmPaused}, clauses(placed, vcpus)},
 		{fields{"Vcpus": 0}, fields{"Phase": vmStopped}, placed},
 		{fields{"Vcpus": 0}, fields{"SpecGeneration": 0}, placed},
-		{fields{"MemoryMib": 200, "Vcpus": 1}, fields{"BootedMemoryMib": 300, "MemoryMib": 200}, clauses(placed, balloon, vcpus)},
-		{fields{"MemoryMib": 200}, fields{"BootedMemoryMib": 300, "MemoryMib": 200, "SpecGeneration": 2}, clauses(placed, balloon)},
+		{fields{"MemoryBytes": 200 << 20, "Vcpus": 1}, fields{"BootedMemoryMib": 300, "MemoryMib": 200}, clauses(placed, balloon, vcpus)},
+		{fields{"MemoryBytes": 200 << 20}, fields{"BootedMemoryMib": 300, "MemoryMib": 200, "SpecGeneration": 2}, clauses(placed, balloon)},
 	} {
 		s := base.fork()
 		s.accept(updateCmd("web", statelessSpec(c.spec)))
@@ -55,7 +56,7 @@ func TestExplainNamesPendingResize(t *testing.T) {
 }
 
 func TestDefaultSizeIsNoResize(t *testing.T) {
-	spec := statelessSpec(fields{"Vcpus": 0, "MemoryMib": 0})
+	spec := statelessSpec(fields{"Vcpus": 0, "MemoryBytes": 0})
 	s := webScene(t, spec)
 	s.accept(updateCmd("web", edited(spec, fields{"Priority": 2})))
 	s.wantSummary("web", placedOnEmptiest("ant", s.VM("web").Placement.Incarnation.Index))
@@ -63,15 +64,15 @@ func TestDefaultSizeIsNoResize(t *testing.T) {
 
 func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {
 	for _, c := range []struct {
-		spec           *logv1.VMSpec
+		spec           *blixardv1.VMSpec
 		change         fields
 		restart, moves bool
 	}{
-		{statelessSpec(), fields{"Vcpus": 0, "MemoryMib": 0}, false, true},
+		{statelessSpec(), fields{"Vcpus": 0, "MemoryBytes": 0}, false, true},
 		{statelessSpec(), fields{"Vcpus": 2}, true, false},
 		{statelessSpec(), fields{"Priority": 2}, false, false},
 		{systemSpec(), fields{"Vcpus": 2}, false, false},
-		{statelessSpec(fields{"Networks": []*logv1.Interface{{}}}), fields{"Networks": []*logv1.Interface{{Aliases: []string{"www"}}}}, false, true},
+		{statelessSpec(fields{"Interfaces": []*blixardv1.Interface{{}}}), fields{"Interfaces": []*blixardv1.Interface{{Aliases: []string{"www"}}}}, false, true},
 	} {
 		s := webScene(t, edited(c.spec, fields{"Vcpus": 5}))
 		running := s.accept(updateCmd("web", c.spec)).GetVm().Spec

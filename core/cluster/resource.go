@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 
 	"google.golang.org/protobuf/proto"
@@ -224,22 +222,10 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	if err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
-	spec.Labels = old.GetLabels()
 	return &logv1.UpdateVMOp{
 		Name: op.Name, Spec: spec, ValidateOnly: op.ValidateOnly, Restart: op.Restart, Uid: op.Uid, SpecGeneration: op.SpecGeneration,
 		ResolveImage: op.ResolveImage, DetachPaths: op.DetachPaths,
 	}, nil
-}
-
-// syncSpecLabels applies the difference between old and the labels in the VM's spec to the VM's
-// tags.
-func syncSpecLabels(vm *logv1.VM, old map[string]string, index uint64) {
-	labels := vm.Spec.GetLabels()
-	if maps.Equal(old, labels) {
-		return
-	}
-	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
-	vm.Tags = record.ApplyTags(vm.Tags, c, index)
 }
 
 // generateName returns an unused VM name that starts with prefix.

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (s *scene) withTags(name string, c *logv1.TagChange) *logv1.Response {
@@ -90,11 +91,11 @@ func TestWrittenSpecHasNoDefaults(t *testing.T) {
 	written := createOp("a", 0, 0)
 	s.request(written)
 	vm := s.VM("a")
-	if !proto.Equal(vm.WrittenSpec, written.GetCreateVm().Spec) || vm.Spec.MemoryMib != 512 {
+	if !proto.Equal(vm.WrittenSpec, written.GetCreateVm().Spec) || vm.Spec.MemoryMiB() != 512 {
 		t.Fatalf("written %v, effective %v", vm.WrittenSpec, vm.Spec)
 	}
-	s.request(&logv1.UpdateVMOp{Name: "a", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
-	if vm = s.VM("a"); vm.WrittenSpec.Vcpus != 2 || vm.WrittenSpec.MemoryMib != 0 || vm.Spec.Vcpus != 2 || vm.SpecGeneration != 2 {
+	s.request(&logv1.UpdateVMOp{Name: "a", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
+	if vm = s.VM("a"); vm.WrittenSpec.Vcpus != 2 || vm.WrittenSpec.MemoryMiB() != 0 || vm.Spec.Vcpus != 2 || vm.SpecGeneration != 2 {
 		t.Errorf("after an update: written %v, effective %v", vm.WrittenSpec, vm.Spec)
 	}
 	s.request(&logv1.RollbackVMOp{Name: "a"})
@@ -111,7 +112,7 @@ func TestReadSpecTakesAVolume(t *testing.T) {
 	vm := s.VM("web")
 	s.accept(volumeOp("data", 1, vm.Placement.Node))
 	spec := proto.CloneOf(record.WrittenSpec(vm))
-	spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
 	update := func(revision uint64) *logv1.Response {
 		return s.request(&logv1.Command{IfRevision: revision, Op: &logv1.Command_UpdateVm{
 			UpdateVm: &logv1.UpdateVMOp{Name: "web", Merge: true, Spec: spec, Fields: []string{"*"}}}})
@@ -223,7 +224,7 @@ func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
 	change := &logv1.TagChange{Labels: map[string]string{"a": "1"}}
 	for _, op := range []proto.Message{
 		&logv1.CreateVMOp{Name: "db", Spec: imageSpec(), ValidateOnly: true},
-		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}, ValidateOnly: true},
+		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}, ValidateOnly: true},
 		&logv1.MigrateVMOp{Name: "web", ValidateOnly: true},
 	} {
 		wantFields(t, s.ignore(withTagChange(op, change)).GetVm(), fields{"Tags.Labels": change.Labels})
@@ -232,25 +233,16 @@ func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
 
 func TestEntryOfTheClusterIsNotAUserChange(t *testing.T) {
 	s := equippedScene(t)
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.id("ant")})
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("ant")})
 	wantFields(t, s.Artifact(aKernel.Digest), fields{"Revision": s.index, "ChangeRevision": 0})
 }
 
-func TestLabelsOfTheSpecJoinThoseOfTheVM(t *testing.T) {
-	type pairs = map[string]string
+func TestUpdateOfTheSpecKeepsLabels(t *testing.T) {
 	s := equippedScene(t)
-	labelled := func(labels pairs) *logv1.VMSpec {
-		spec := imageSpec()
-		spec.Labels = labels
-		return spec
-	}
-	s.accept(createCmd("web", labelled(pairs{"a": "1", "b": "2", "c": "3"})))
-	s.withTags("web", &logv1.TagChange{Labels: pairs{"own": "4"}, Annotations: pairs{"a": "5"}})
-	vm := s.accept(updateCmd("web", labelled(pairs{"c": "6"}))).GetVm()
-	wantProto(t, vm.Tags, &logv1.Tags{Labels: pairs{"c": "6", "own": "4"}, Annotations: pairs{"a": "5"}, LabelsRevision: s.index})
-	// A partial update changes no label.
-	tags := s.withTags("web", &logv1.TagChange{RemoveLabels: []string{"c"}}).GetVm().Tags
-	vm = s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2, Labels: pairs{"d": "7"}}}).GetVm()
+	s.accept(createCmd("web", imageSpec()))
+	tags := s.withTags("web", &logv1.TagChange{Labels: map[string]string{"tier": "front"}}).GetVm().Tags
+
+	vm := s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}).GetVm()
 	wantProto(t, vm.Tags, tags)
 }
 

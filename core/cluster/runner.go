@@ -9,13 +9,14 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
 // store path. Hosts that later run or prebuild the VM fetch it from a host that has it.
 
 // pinsFor returns the cluster's current pins for a NixOS spec, and otherwise nil.
-func (s *State) pinsFor(spec *logv1.VMSpec) *logv1.Pins {
+func (s *State) pinsFor(spec *blixardv1.VMSpec) *logv1.Pins {
 	if spec.GetNixos() == nil {
 		return nil
 	}

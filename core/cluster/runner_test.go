@@ -8,12 +8,13 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A VM built by Nix migrates live if its runner is migratable, preferably to a host that has the
 // runner. The hosts' own hypervisor versions don't matter.
 func TestMigratableNixRunnerMigratesLive(t *testing.T) {
-	const qemu = logv1.Hypervisor_HYPERVISOR_QEMU
+	const qemu = blixardv1.Hypervisor_HYPERVISOR_QEMU
 	s := nixScene(t)
 	facts := func(n *logv1.Node, change func(*logv1.HostFacts)) {
 		f := clone(n.Host.Facts)
@@ -45,7 +46,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	stays("the VM is being built", "shows when")
 	built(&logv1.Runner{StorePath: "/nix/store/2", Hypervisor: qemu, Stays: "it uses devices of its host"})
 	stays("it uses devices of its host", "--offline")
-	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
+	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
 	stays("cloud-hypervisor", "--offline") // the runner's hypervisor takes precedence
 	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
 	var holder *logv1.Node
@@ -82,7 +83,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	// A volume that is a file of the host prevents the migration.
 	own := inlineSpec("{ }", 500)
 	own.Hypervisor = qemu
-	own.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: "/srv/golden.raw", ReadOnly: true}}}}
+	own.GetNixos().Disks = []*blixardv1.NixosDisk{{Path: "/srv/golden.raw", ReadOnly: true}}
 	vm := &logv1.VM{Spec: own, Runner: &logv1.Runner{}}
 	if why, _ := vmspec.WhyNixNotLive(vm); !strings.Contains(why, "/srv/golden.raw") {
 		t.Errorf("%q", why)
@@ -201,8 +202,8 @@ func TestPinsApplyToNewSystems(t *testing.T) {
 
 func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {
 	tap := systemSpec()
-	tap.GetNixos().Networks = []*logv1.Network{{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{Id: "tap0"}}}}
-	for _, spec := range []*logv1.VMSpec{tap, forwardingSpec(80)} {
+	tap.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{Name: "tap0"}}}}
+	for _, spec := range []*blixardv1.VMSpec{tap, forwardingSpec(80)} {
 		s := newScene(t, "ant", "bee", "cat")
 		for _, host := range []string{"ant", "cat"} { // the VM's own port is not a conflict
 			s.changeFacts(host, fields{"PortSpace": "shared"})
@@ -236,7 +237,7 @@ func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 	s := webScene(t, systemSpec())
 	s.editVM("web", fields{"WrittenSpec": nil})
-	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
+	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
 	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
 		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)
 	}

@@ -6,14 +6,15 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 )
 
 var asServing = fields{"Replica": logv1.ReplicaState_REPLICA_STATE_SERVING}
 
-func replicaSpec(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
+func replicaSpec(name string, ports ...*blixardv1.PortForward) *blixardv1.VMSpec {
 	spec := statelessSpec(fields{"Service": name, "Vcpus": 1})
-	spec.Networks = publishedSpec(ports...).Networks
+	spec.Interfaces = publishedSpec(ports...).Interfaces
 	return spec
 }
 
@@ -29,8 +30,8 @@ func TestServiceKeepsItsAddress(t *testing.T) {
 	wantEqual(t, addressOf("other", "blog/web") == want, false)
 	remove("web")
 	thief := publishedSpec()
-	thief.Networks[0].Address = want
-	s.refuseField(createCmd("thief", thief), codePrecondition, "spec.networks[0].address", text.AddressInUse, want, text.TheService.With("shop/web"))
+	thief.Interfaces[0].Address = want
+	s.refuseField(createCmd("thief", thief), codePrecondition, "spec.interfaces[0].address", text.AddressInUse, want, text.TheService.With("shop/web"))
 	remove("web-2")
 	wantEqual(t, s.Addresses().IsTaken(want), false)
 	wantEqual(t, addressOf("web", "shop/web"), want)
@@ -38,7 +39,7 @@ func TestServiceKeepsItsAddress(t *testing.T) {
 }
 
 func TestOnlyReplicasSharePorts(t *testing.T) {
-	const field = "spec.networks[0].ports[0]"
+	const field = "spec.interfaces[0].ports[0]"
 	s := newScene(t, "ant")
 	s.addVM("web-1", replicaSpec("web", edited(tcpPort(8000), fields{"Count": 10})))
 	s.addVM("web-2", replicaSpec("web", tcpPort(8002)))
@@ -62,7 +63,7 @@ func TestEditorCannotJoinPrivilegedService(t *testing.T) {
 
 func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
 	s := newScene(t, "ant", "bee", "cat")
-	s.addVM("load", statelessSpec(onlyOn("cat"), fields{"MemoryMib": 4000}))
+	s.addVM("load", statelessSpec(onlyOn("cat"), fields{"MemoryBytes": 4000 << 20}))
 	for host, zone := range map[string]string{"ant": "a", "bee": "a", "cat": "c"} {
 		s.changeFacts(host, fields{"Labels": map[string]string{"zone": zone}})
 	}
@@ -106,7 +107,7 @@ func TestDrainDoesNotWaitForReplicaThatHangsInItsBoot(t *testing.T) {
 }
 
 func TestDrainStopsLocalReplicaAfterAnotherHasStarted(t *testing.T) {
-	s, spec := newScene(t, "ant", "bee"), edited(replicaSpec("web"), fields{"OnHostLoss": logv1.OnHostLoss_ON_HOST_LOSS_WAIT})
+	s, spec := newScene(t, "ant", "bee"), edited(replicaSpec("web"), fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT})
 	s.addVM("web-1", spec)
 	s.addVM("web-2", replicaSpec("web"))
 	s.observe("web-1", asServing)
@@ -174,11 +175,11 @@ func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
 
 // Seed 1227199: the dry run counted a replica as healthy that the same drain stops first.
 func TestDryRunCountsReplicasThatItStops(t *testing.T) {
-	for _, how := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_WAIT, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE} {
+	for _, how := range []blixardv1.OnHostLoss{blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE} {
 		s := newScene(t, "ant")
 		for _, vm := range []struct {
 			name string
-			spec *logv1.VMSpec
+			spec *blixardv1.VMSpec
 		}{{"web-1", edited(replicaSpec("web"), fields{"OnHostLoss": how})}, {"web-2", replicaSpec("web")}} {
 			s.addVM(vm.name, vm.spec)
 			s.observe(vm.name, asServing)
@@ -186,7 +187,7 @@ func TestDryRunCountsReplicasThatItStops(t *testing.T) {
 		}
 		s.addHost("bee")
 		want := "the VM is the last healthy replica, so a temporary one starts first"
-		if how == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		if how == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 			want = "the VM is the last healthy replica, and runs until web-1 is in service"
 		}
 		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence("the VM would be stopped, and started on bee; "+want))

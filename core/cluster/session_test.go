@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func pauseCmd(name string, paused bool, session uint64) *logv1.Command {
@@ -110,7 +111,7 @@ func TestSessionDeletesUnusedVolumes(t *testing.T) {
 		s.accept(&logv1.Command{Session: id, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 10}}}})
 	}
 	spec := clone(s.VM("web").Spec)
-	spec.Volumes = []*logv1.VolumeMount{{Volume: "used"}}
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "used"}}
 	s.accept(createCmd("db", spec))
 	// Once a VM has used it, a volume stays, also without the VM.
 	s.accept(&logv1.DeleteVMOp{Name: "db"})

@@ -51,7 +51,7 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	var short, long, full []string
 	old := s.meta.Settings
 	s.VMs("", func(vm *logv1.VM) bool {
-		if l := vm.Spec.GetLeaseMs(); l != 0 && l < 3*next.RenewMs {
+		if l := vm.Spec.LeaseMs(); l != 0 && l < 3*next.RenewMs {
 			short = append(short, vm.Name)
 		} else if l > next.MaxVmLeaseMs {
 			long = append(long, vm.Name)

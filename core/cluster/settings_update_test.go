@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -32,7 +33,7 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 func TestRenewalsMustFitIntoEveryLease(t *testing.T) {
 	s := newScene(t)
 	for i, want := range []string{"a", "a, b", "a, b, c", "a, b, c, d", "a, b, c, d, e", text.AndMore.With("a, b, c, d, e", 1)} {
-		s.addVM(string(rune('a'+i)), statelessSpec(fields{"LeaseMs": 12_000}))
+		s.addVM(string(rune('a'+i)), statelessSpec(fields{"Lease": blixardv1.Milliseconds(12_000)}))
 		s.refuse(settingsOp(fields{"RenewMs": 4001}), codePrecondition, text.LeasesTooShort, want, "4.001s")
 	}
 	s.accept(settingsOp(fields{"RenewMs": 4000}))
@@ -54,9 +55,9 @@ func TestOvercommitMustCoverPlacedVCPUs(t *testing.T) {
 
 func TestDiskOvercommitReducesReservedDisk(t *testing.T) {
 	s, spec := newScene(t, "ant"), statelessSpec()
-	image := spec.GetImage()
-	image.Initrd, image.Program, image.Disks[0].Name = aKernel, &logv1.Program{Argv: []string{"/bin/true"}}, "root"
-	image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.WritableLayerDisk, SizeMib: 600_000})
+	image := spec.GetBoot()
+	image.Initrd, image.Program, image.Disks[0].Name = aKernel, &blixardv1.Program{Argv: []string{"/bin/true"}}, "root"
+	image.Disks = append(image.Disks, &blixardv1.Disk{Name: bootspec.WritableLayerDisk, SizeBytes: 600_000 << 20})
 	s.addVM("web", spec)
 	s.wantHost("web", "")
 	s.accept(settingsOp(fields{"DiskOvercommitMilli": 20_000}))

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -63,7 +64,7 @@ func (s *State) recordOldLeases() {
 	if !mutant.On("OwnLeaseForgotten") {
 		m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
 	}
-	var program *logv1.VMSpec
+	var program *blixardv1.VMSpec
 	s.VMs("", func(vm *logv1.VM) bool {
 		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
 		if vmspec.MayOutliveShim(vm.Spec, nil) {

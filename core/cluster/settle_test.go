@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
@@ -115,12 +116,12 @@ func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
 }
 
 func TestOwnLeaseStaysWithinSettings(t *testing.T) {
-	s := webScene(t, statelessSpec(fields{"LeaseMs": 600_000}))
+	s := webScene(t, statelessSpec(fields{"Lease": blixardv1.Milliseconds(600_000)}))
 	lower := &logv1.SetSettingsOp{Settings: &logv1.Settings{MaxVmLeaseMs: 60_000}}
 	s.refuse(lower, codePrecondition, text.LeasesTooLong, "web", "1m")
-	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"LeaseMs": 60_000})})
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"Lease": blixardv1.Milliseconds(60_000)})})
 	s.accept(lower)
-	tooLong := statelessSpec(fields{"LeaseMs": 61_000})
+	tooLong := statelessSpec(fields{"Lease": blixardv1.Milliseconds(61_000)})
 	s.refuse(createCmd("db", tooLong), codeInvalid, text.LeaseTooLong, "1m1s", "1m")
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Spec: tooLong}, codeInvalid, text.LeaseTooLong, "1m1s", "1m")
 	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codeInvalid, text.LeaseTooLong, "10m", "1m")
@@ -151,9 +152,9 @@ func TestPlacedVMJoinsNoBridgeUntilClusterSettles(t *testing.T) {
 	old.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"}})
 	s := old.restored()
 	s.addHost("cat", fields{"Bridges": true})
-	s.addVM("new", statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("default")}}))
+	s.addVM("new", statelessSpec(fields{"Interfaces": []*blixardv1.Interface{networkInterface("default")}}))
 	s.wantHost("new", "cat")
-	join := &logv1.UpdateVMOp{Name: "new", Spec: statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("lan")}})}
+	join := &logv1.UpdateVMOp{Name: "new", Spec: statelessSpec(fields{"Interfaces": []*blixardv1.Interface{networkInterface("lan")}})}
 	s.refuse(join, codePrecondition, text.NetworkBeforeSettled, "new")
 	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
 	s.accept(join)

@@ -9,10 +9,11 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-func specWithShares(list ...*logv1.Share) *logv1.VMSpec {
+func specWithShares(list ...*blixardv1.Share) *blixardv1.VMSpec {
 	spec := imageSpec()
 	spec.Shares = list
 	return spec
@@ -22,11 +23,11 @@ func specWithShares(list ...*logv1.Share) *logv1.VMSpec {
 // migrations and snapshots are refused.
 func TestSharesArePlaced(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
-	create := func(vm string, spec *logv1.VMSpec) {
+	create := func(vm string, spec *blixardv1.VMSpec) {
 		t.Helper()
 		s.accept(&logv1.CreateVMOp{Name: vm, Spec: spec})
 	}
-	create("web", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"}))
+	create("web", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www"}))
 	if x, _ := s.Explain("web", 0); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || s.VM("web").Placement != nil {
 		t.Error(x.Verdicts[0].Reasons)
 	}
@@ -72,15 +73,15 @@ func TestSharesArePlaced(t *testing.T) {
 	if why := s.whyNoSnapshot(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {
 		t.Errorf("it has snapshots: %q", why)
 	}
-	create("reader", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
+	create("reader", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
 	if vmspec.WaitsForHost(s.VM("reader").Spec) {
 		t.Error("what only reads waits for its host")
 	}
 }
 
 func TestLimitsOfShares(t *testing.T) {
-	const kernel = `"kernel":{"digest":"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","size":"1000"}`
-	image := `"image":{` + kernel + `}`
+	const kernel = `"kernel":{"digest":"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","sizeBytes":"1000"}`
+	image := `"boot":{` + kernel + `}`
 	share := func(n int) string {
 		list := make([]string, n)
 		for i := range list {
@@ -88,9 +89,9 @@ func TestLimitsOfShares(t *testing.T) {
 		}
 		return `"shares":[` + strings.Join(list, ",") + `]`
 	}
-	disks := `"image":{` + kernel + `,"disks":[{"name":"d0","sizeMib":"1"}` + func() (s string) {
+	disks := `"boot":{` + kernel + `,"disks":[{"name":"d0","sizeBytes":1048576}` + func() (s string) {
 		for i := 1; i < 16; i++ {
-			s += `,{"name":"d` + strings.Repeat("x", i) + `","sizeMib":"1"}`
+			s += `,{"name":"d` + strings.Repeat("x", i) + `","sizeBytes":1048576}`
 		}
 		return s
 	}() + `]}`
@@ -103,7 +104,7 @@ func TestLimitsOfShares(t *testing.T) {
 		{`{"hypervisor":"HYPERVISOR_CLOUD_HYPERVISOR",` + image + `,` + share(1) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_FIRECRACKER",` + image + `,` + share(1) + `}`, "spec.shares"},
 		{`{"process":{"argv":["/bin/true"]},` + share(1) + `}`, "spec.shares"},
-		{`{"nixos":{},` + share(1) + `}`, "spec.shares"},
+		{`{"flake":{},` + share(1) + `}`, "spec.shares"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"/srv"},{"tag":"a","source":"/srv/b"}]}`, "spec.shares[1].tag"},
 		{`{` + image + `,"shares":[{"tag":"a,b","source":"/srv"}]}`, "spec.shares[0].tag"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"srv"}]}`, "spec.shares[0].source"},
@@ -111,7 +112,7 @@ func TestLimitsOfShares(t *testing.T) {
 		{`{` + image + `,"shares":[{"tag":"a","source":"/srv,x=y"}]}`, "spec.shares[0].source"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"/srv","mountPoint":"/mnt"}]}`, "spec.shares[0].mount_point"},
 	} {
-		spec := new(logv1.VMSpec)
+		spec := new(blixardv1.VMSpec)
 		if err := protojson.Unmarshal([]byte(c.spec), spec); err != nil {
 			t.Fatal(c.spec, err)
 		}
@@ -123,8 +124,7 @@ func TestLimitsOfShares(t *testing.T) {
 }
 
 func TestHostPathsListEverySourceExceptTheStore(t *testing.T) {
-	spec := specOf(t, `{"shares":[{"source":"/a","mountPoint":"/m"}],"nixos":{
-		"shares":[{"source":"/nix/store","readOnly":true},{"source":"/b"}],
-		"volumes":[{"root":{}},{"data":{"path":"own.img","mountPoint":"/n"}},{"data":{"path":"/c.img"}}]}}`)
+	spec := specOf(t, `{"shares":[{"source":"/a","mountPoint":"/m"},{"source":"/nix/store","readOnly":true},{"source":"/b"}],
+		"nixos":{"disks":[{"mountPoint":"/"},{"path":"own.img","mountPoint":"/n"},{"path":"/c.img"}]}}`)
 	wantValues(t, bootspec.HostPaths(spec), "/a", "/b", "/c.img")
 }

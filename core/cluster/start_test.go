@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // smallHostsScene returns a cluster with the named hosts, all of the same size.
@@ -45,7 +46,7 @@ func (s *scene) reportLeft(name string) {
 // A VM that has never started on its host is tried on each other one, and stays on the last.
 func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 	s := smallHostsScene(t, "n1", "n2", "n3")
-	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	var tried []string
 	for range 2 {
 		p := s.VM("a").Placement
@@ -91,7 +92,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 // A VM that starts before its host receives the order to leave stays there.
 func TestVMThatStartsAfterAllStays(t *testing.T) {
 	s := smallHostsScene(t, "n1", "n2")
-	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	s.reportStartFailure("a", 2)
 	vm := s.VM("a")
 	s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_RUNNING))
@@ -104,7 +105,7 @@ func TestVMThatStartsAfterAllStays(t *testing.T) {
 // A VM with disks that were there before never leaves them because of a failure.
 func TestVMWithDisksStaysThoughItFails(t *testing.T) {
 	s := smallHostsScene(t, "n1", "n2")
-	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	for _, disk := range vm.Disks {
@@ -122,7 +123,7 @@ func TestVMWithDisksStaysThoughItFails(t *testing.T) {
 // A VM whose disk is missing fails each start, and is not tried elsewhere with a new disk.
 func TestVMWithMissingDiskStays(t *testing.T) {
 	s := smallHostsScene(t, "n1", "n2")
-	s.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Failures, o.NeverRun = "DiskMissing", 2, true
@@ -145,7 +146,7 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 	}
 	says(&logv1.DiskShortage{FreeMib: 100, NeededMib: 300})
 	for _, name := range []string{"a", "b", "c"} {
-		s.request(createOp(name, 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+		s.request(createOp(name, 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 		if p := s.VM(name).Placement; p.GetNode() != "n2" {
 			t.Errorf("%s is placed on %v", name, p)
 		}
@@ -157,7 +158,7 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 		t.Error(e.Verdicts)
 	}
 	says(nil)
-	s.request(createOp("d", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	s.request(createOp("d", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	if p := s.VM("d").Placement; p.GetNode() != "n1" || s.Unready(s.Node(1)) != "" {
 		t.Errorf("the shortage has ended, and d is placed on %v", p)
 	}
@@ -165,7 +166,7 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 
 // After a failover, and after a return, the lost host is named.
 func TestExplainNamesTheLostHost(t *testing.T) {
-	for _, policy := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT} {
+	for _, policy := range []blixardv1.OnHostLoss{blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT} {
 		s := smallHostsScene(t, "n1", "n2", "n3")
 		s.wall = 86400e9
 		s.wallStopped = true
@@ -183,13 +184,13 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 		if !named {
 			t.Errorf("%v: no event of the VM names the loss of its host", policy)
 		}
-		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
+		if policy == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT {
 			s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: 1, Facts: defaultFacts()})
 		}
 		vm = s.VM("a")
 		s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_RUNNING))
 		want := "the earlier host " + n.Name + " was lost at 1970-01-01 23:59:51 UTC"
-		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
+		if policy == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT {
 			want = "the host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"
 		}
 		if e, _ := s.Explain("a", 0); !strings.Contains(e.Summary, want) {

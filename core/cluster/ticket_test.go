@@ -11,10 +11,11 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/placement"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // keyedScene returns the server s and the hosts a, b and c, whose keys are their names. The VM web runs on a.
-func keyedScene(t *testing.T, spec *logv1.VMSpec) *scene {
+func keyedScene(t *testing.T, spec *blixardv1.VMSpec) *scene {
 	s := singleNodeScene(t)
 	for _, digest := range []string{aKernel.Digest, lock1} {
 		s.accept(&logv1.AnnounceOp{Digest: digest, Size: 1, NodeId: 1})
@@ -32,9 +33,9 @@ func keyedScene(t *testing.T, spec *logv1.VMSpec) *scene {
 	return s
 }
 
-func replaceableImageSpec() *logv1.VMSpec {
+func replaceableImageSpec() *blixardv1.VMSpec {
 	spec := imageSpec()
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	return spec
 }
 
@@ -86,7 +87,7 @@ func TestOnlyTheSourceOfALiveMoveMaySend(t *testing.T) {
 
 func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	spec := inlineSpec("{ }", 100)
-	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 16}}}}
+	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 16 << 20}}
 	s := keyedScene(t, spec)
 	s.reportBuilt(s.VM("web"), "/nix/store/a")
 	s.observe("web", withoutBuild)

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -60,7 +61,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	}
 	return tx.replaceSpec(vm, next, change{
 		validateOnly: op.ValidateOnly, event: "VMUpdated", volumes: volumes,
-		restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART,
+		restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART,
 	})
 }
 
@@ -108,7 +109,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		next = grown
 	}
 	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
-	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
@@ -139,7 +140,7 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
 	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: tx.pinsFor(vm.Spec)}
-	return tx.replaceSpec(vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
@@ -200,11 +201,10 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = tx.index
-	if r := vm.Spec.Restart; (r != old.Spec.Restart || vm.Spec.MaxRestarts != old.Spec.MaxRestarts) && (r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
-		r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED) {
+	if r := vm.Spec.RestartPolicy; (r != old.Spec.RestartPolicy || vm.Spec.MaxRestarts != old.Spec.MaxRestarts) && (r == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
+		r == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED) {
 		vm.FinishedRun = 0
 	}
-	syncSpecLabels(vm, old.Spec.GetLabels(), tx.index)
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
@@ -270,7 +270,7 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 }
 
 // checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
-func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv1.Response {
+func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.VMSpec) *logv1.Response {
 	h := placement.HostOf(node, s.vcpuOvercommit())
 	p := vm.Placement
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000

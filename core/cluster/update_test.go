@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -35,17 +36,17 @@ func nixScene(t *testing.T) *scene {
 	return s
 }
 
-func inlineSpec(inline string, memory uint64) *logv1.VMSpec {
-	return &logv1.VMSpec{MemoryMib: memory, Networks: noInterfaces(), Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
-		Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: inline}}},
+func inlineSpec(inline string, memory uint64) *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{MemoryBytes: memory * blixardv1.MiB, Interfaces: noInterfaces(), Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{
+		Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_Inline{Inline: inline}}},
 	}}}
 }
 
-func createCmd(name string, spec *logv1.VMSpec) *logv1.Command {
+func createCmd(name string, spec *blixardv1.VMSpec) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}}
 }
 
-func updateCmd(name string, spec *logv1.VMSpec) *logv1.Command {
+func updateCmd(name string, spec *blixardv1.VMSpec) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: name, Spec: spec}}}
 }
 
@@ -55,7 +56,7 @@ func rollbackCmd(name string, to uint32) *logv1.Command {
 
 func pinsCmd(digest string) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: &logv1.Pins{
-		Nixpkgs: "github:NixOS/nixpkgs/x", Lock: &logv1.Artifact{Digest: digest, Size: 9},
+		Nixpkgs: "github:NixOS/nixpkgs/x", Lock: &blixardv1.ImageRef{Digest: digest, SizeBytes: 9},
 	}}}}
 }
 
@@ -63,7 +64,7 @@ func pinsCmd(digest string) *logv1.Command {
 func (s *scene) reportBuilt(vm *logv1.VM, path string) *logv1.VM {
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration, o.BuiltGeneration = vm.SpecGeneration, vm.SpecGeneration
-	o.Runner = &logv1.Runner{StorePath: path, ClosureBytes: 7, Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR}
+	o.Runner = &logv1.Runner{StorePath: path, ClosureBytes: 7, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR}
 	s.sendReport(vm.Placement.Node, o)
 	return s.VM(vm.Name)
 }
@@ -116,9 +117,9 @@ func TestUpdateAndRollback(t *testing.T) {
 	}
 
 	// An update that does not affect the build keeps the runner and the pins.
-	labelled := vmspec.AsRequest(clone(vm.Spec))
-	labelled.Labels = map[string]string{"a": "b"}
-	vm = s.accept(updateCmd("web", labelled)).GetVm()
+	preferred := vmspec.AsRequest(clone(vm.Spec))
+	preferred.Priority = 7
+	vm = s.accept(updateCmd("web", preferred)).GetVm()
 	if vm.SpecGeneration != 2 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Pins.Lock.Digest != lock1 {
 		t.Fatal(vm)
 	}
@@ -140,7 +141,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	// After a rollback to a smaller spec, the larger reservation stays until that spec runs.
 	vm = s.accept(rollbackCmd("web", 0)).GetVm()
 	node = s.Node(vm.Placement.NodeId)
-	if vm.SpecGeneration != 4 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Spec.Labels["a"] != "b" || node.Host.Allocated.MemoryMib != 1000 {
+	if vm.SpecGeneration != 4 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Spec.Priority != 7 || node.Host.Allocated.MemoryMib != 1000 {
 		t.Fatal(vm, node)
 	}
 	vm = s.reportBuilt(vm, "/nix/store/a")
@@ -174,11 +175,11 @@ func TestInvalidUpdateChangesNothing(t *testing.T) {
 	s := nixScene(t)
 	s.refuseWith(updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
 	spec := inlineSpec("{ }", 500)
-	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 100}}}}
+	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 100 << 20}}
 	s.accept(createCmd("web", spec))
 	before := proto.Clone(s.VM("web"))
 	larger := clone(spec)
-	larger.GetNixos().Volumes[0].GetRoot().SizeMib = 200
+	larger.GetNixos().Disks[0].SizeBytes = 200 << 20
 	s.refuseWith(updateCmd("web", larger), "can't be changed")
 	s.refuseWith(updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
 	s.refuseWith(updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
@@ -264,17 +265,17 @@ func TestStaleUpdateIsRefused(t *testing.T) {
 	s.accept(change(200, vm.Uid, vm.SpecGeneration))
 	s.refuseWith(change(300, vm.Uid, vm.SpecGeneration), "has spec generation 2 now")
 	s.refuseWith(change(300, "1-999", 0), "was deleted and created again")
-	if m := s.VM("web").Spec.MemoryMib; m != 200 {
+	if m := s.VM("web").Spec.MemoryMiB(); m != 200 {
 		t.Fatal("it was overwritten:", m)
 	}
 	s.accept(change(300, vm.Uid, 2))
 }
 
 func TestUpdateCanLimitADisk(t *testing.T) {
-	disk := func(l *logv1.DiskLimit) *logv1.VMSpec {
-		return &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Disks: []*logv1.Disk{{Name: "a", SizeMib: 1, Limit: l}}}}}
+	disk := func(l *blixardv1.DiskLimit) *blixardv1.VMSpec {
+		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Disks: []*blixardv1.Disk{{Name: "a", SizeBytes: 1 << 20, Limit: l}}}}}
 	}
-	if err := vmspec.CheckDisksKept(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
+	if err := vmspec.CheckDisksKept(disk(nil), disk(&blixardv1.DiskLimit{OpsPerSecond: 9})); err != nil {
 		t.Error(err)
 	}
 }
@@ -292,11 +293,11 @@ func TestUpdateRefusals(t *testing.T) {
 	s.refuse(rollbackCmd("web", 0), codePrecondition, text.NoEarlierSpec, "web")
 	s.refuse(&logv1.BuildVMOp{Name: "web"}, codePrecondition, text.NotBuiltByNix, "web")
 	s.refuseField(updateCmd("web", inlineSpec("{ }", 100)), codeInvalid, "spec", text.KindChanged)
-	s.refuseInvalid(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 1 << 20}}, "spec.vcpus")
+	s.refuseInvalid(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 1 << 20}}, "spec.vcpus")
 	s.refuseInvalid(&logv1.UpdateVMOp{Name: "web", Merge: true, Fields: []string{"colour"}}, "update_mask")
 	s.refuseField(&logv1.UpdateVMOp{Name: "web", Merge: true, Fields: []string{"*"}}, codeInvalid, "revision", text.RevisionMissing)
 	renew := s.Settings().RenewMs
-	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 3*renew - 1}}, codeInvalid, text.LeaseTooShort, 3*renew-1, renew, 3*renew)
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Lease: blixardv1.Milliseconds(3*renew - 1)}}, codeInvalid, text.LeaseTooShort, 3*renew-1, renew, 3*renew)
 	s.accept(updateCmd("web", imageSpec(defaultInterface())))
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Uid: "3-4"}, codePrecondition, text.VMRecreated, "web")
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMSpecChanged, "web", 2, 5)
@@ -319,8 +320,8 @@ func TestUpdateRefusals(t *testing.T) {
 func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 	for _, c := range []struct {
 		asked  bool
-		policy logv1.OnUpdate
-	}{{}, {asked: true}, {policy: logv1.OnUpdate_ON_UPDATE_RESTART}} {
+		policy blixardv1.OnUpdate
+	}{{}, {asked: true}, {policy: blixardv1.OnUpdate_ON_UPDATE_RESTART}} {
 		s := equippedScene(t)
 		newPins := func(digit string) *logv1.Pins {
 			s.accept(pinsCmd(s.addFile(digit).Digest))
@@ -334,10 +335,10 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 		for i, step := range []struct {
 			op    proto.Message
 			event string
-			spec  *logv1.VMSpec
+			spec  *blixardv1.VMSpec
 			pins  *logv1.Pins
 		}{
-			{&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{MemoryMib: 200}, Restart: c.asked}, "VMUpdated", large, pins},
+			{&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{MemoryBytes: 200 << 20}, Restart: c.asked}, "VMUpdated", large, pins},
 			{&logv1.BuildVMOp{Name: "web", Refresh: true, Restart: c.asked}, "VMRefreshed", large, pins},
 			{&logv1.RollbackVMOp{Name: "web", SpecGeneration: 1, Restart: c.asked}, "VMRolledBack", small, oldPins},
 			{&logv1.BuildVMOp{Name: "web", Refresh: true, Restart: c.asked}, "VMRefreshed", small, pins},
@@ -390,9 +391,9 @@ func TestUpdatePlacesOnlyAVMThatShouldRun(t *testing.T) {
 func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	s := equippedScene(t)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
-	sized := func(vcpus uint32, memory, disk uint64) *logv1.VMSpec {
-		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: disk})
-		spec.Vcpus, spec.MemoryMib, spec.Networks = vcpus, memory, []*logv1.Interface{defaultInterface(8080)}
+	sized := func(vcpus uint32, memory, disk uint64) *blixardv1.VMSpec {
+		spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: disk * blixardv1.MiB})
+		spec.Vcpus, spec.MemoryBytes, spec.Interfaces = vcpus, memory*blixardv1.MiB, []*blixardv1.Interface{defaultInterface(8080)}
 		return spec
 	}
 	s.runVM("web", sized(3, 500, 70))
@@ -404,7 +405,7 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	const vcpus, memory, disk = 8 - 1, 8192 - 64, 50000 - 53
 	withVolume := sized(vcpus, memory, disk)
 	withVolume.Volumes = specWithVolumes("data").Volumes
-	for _, spec := range []*logv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk), sized(vcpus, memory, disk+1), withVolume} {
+	for _, spec := range []*blixardv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk), sized(vcpus, memory, disk+1), withVolume} {
 		wantFields(t, s.ignore(updateCmd("web", spec)).Error, fields{"Reason": text.UpdateDoesNotFit.Name, "Args.0": "ant", "Args.1": "web"})
 	}
 	wantFields(t, s.accept(updateCmd("web", sized(vcpus, memory, disk))).GetVm().Placement, fields{"Vcpus": vcpus, "MemoryMib": memory, "DiskMib": disk})
@@ -414,9 +415,9 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 
 func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 	s := equippedScene(t)
-	large := flakeSpec(&logv1.MicrovmConfig{DiskMib: 70, Ports: []*logv1.PortForward{{HostPort: 90, GuestPort: 22}}})
-	small := flakeSpec(&logv1.MicrovmConfig{DiskMib: 40, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 22}}})
-	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryMib = 3, 500
+	large := flakeSpec(&blixardv1.MicrovmConfig{DiskBytes: 70 << 20, Ports: []*blixardv1.PortForward{{HostPort: 90, GuestPort: 22}}})
+	small := flakeSpec(&blixardv1.MicrovmConfig{DiskBytes: 40 << 20, Ports: []*blixardv1.PortForward{{HostPort: 80, GuestPort: 22}}})
+	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryBytes = 3, 500<<20
 	s.addVM("web", large)
 	s.observe("web", withoutBuild)
 	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
@@ -426,7 +427,7 @@ func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 
 func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
 	s := containerScene(t)
-	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
+	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 2000 << 20})
 	s.accept(createCmd("app", spec))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DiskOvercommitMilli: 1000}})
 	s.observe("app")
@@ -436,7 +437,7 @@ func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
 func TestUpdateChangesTheLease(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
-	s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 77_000}})
+	s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Lease: blixardv1.Milliseconds(77_000)}})
 	wantEqual(t, s.wantAssigned("web").LeaseMs, 77_000)
 }
 
@@ -450,10 +451,10 @@ func TestUpdateLetsADrainContinue(t *testing.T) {
 
 func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
 	for field, same := range map[string]bool{
-		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryMib":2`: false, `"nixos":{}`: false,
-		`"networks":[{}]`: true, `"devices":[{}]`: true, `"shares":[{}]`: true, `"leaseMs":2`: true, `"priority":2`: true, `"prebuild":2`: true,
+		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryBytes":2097152`: false, `"nixos":{}`: false,
+		`"interfaces":[{}]`: true, `"devices":[{}]`: true, `"shares":[{}]`: true, `"lease":"0.002s"`: true, `"priority":2`: true, `"prebuild":2`: true,
 	} {
-		if vmspec.SameBuild(&logv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
+		if vmspec.SameBuild(&blixardv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
 			t.Errorf("%s: the build stays the same: want %t", field, same)
 		}
 	}
@@ -461,27 +462,29 @@ func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
 
 func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
 	s := equippedScene(t)
-	disk := func(name string, mib uint64) *logv1.Disk { return &logv1.Disk{Name: name, SizeMib: mib} }
-	s.runVM("web", specWithDisks(disk("a", 20), disk("b", 30)))
-	for _, b := range []*logv1.Disk{disk("c", 30), {Name: "b", SizeMib: 30, Source: aKernel}} {
-		s.refuseField(updateCmd("web", specWithDisks(disk("a", 20), b)), codeInvalid, "spec.image.disks", text.DiskChanged, "b")
+	disk := func(name string, mib uint64) *blixardv1.Disk {
+		return &blixardv1.Disk{Name: name, SizeBytes: mib * blixardv1.MiB}
 	}
-	s.refuseField(updateCmd("web", specWithDisks(disk("b", 30), disk("a", 19))), codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, "a", 20, 19)
-	all := []*logv1.Disk{disk("a", 20), disk("b", 30), disk("c", 5), disk("d", 6)}
+	s.runVM("web", specWithDisks(disk("a", 20), disk("b", 30)))
+	for _, b := range []*blixardv1.Disk{disk("c", 30), {Name: "b", SizeBytes: 30 << 20, Source: aKernel}} {
+		s.refuseField(updateCmd("web", specWithDisks(disk("a", 20), b)), codeInvalid, "spec.boot.disks", text.DiskChanged, "b")
+	}
+	s.refuseField(updateCmd("web", specWithDisks(disk("b", 30), disk("a", 19))), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskShrinks, "a", 20, 19)
+	all := []*blixardv1.Disk{disk("a", 20), disk("b", 30), disk("c", 5), disk("d", 6)}
 	s.accept(updateCmd("web", specWithDisks(all[2], all[1], all[3], all[0])))
 	vm := s.accept(rollbackCmd("web", 0)).GetVm()
-	wantList(t, vm.Spec.GetImage().Disks, all...)
-	wantList(t, vm.WrittenSpec.GetImage().Disks, all...)
+	wantList(t, vm.Spec.GetBoot().Disks, all...)
+	wantList(t, vm.WrittenSpec.GetBoot().Disks, all...)
 	s.accept(updateCmd("web", specWithDisks(all[0], disk("b", 31), all[2], all[3])))
-	s.refuseField(rollbackCmd("web", 0), codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, "b", 31, 30)
+	s.refuseField(rollbackCmd("web", 0), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskShrinks, "b", 31, 30)
 
-	nixos := func(volumes string) *logv1.VMSpec { return specOf(t, `{"nixos":{"volumes":[`+volumes+`]}}`) }
-	const root, data = `{"root":{"sizeMib":100}}`, `{"data":{"path":"data.img","mountPoint":"/data","sizeMib":%d}}`
+	nixos := func(volumes string) *blixardv1.VMSpec { return specOf(t, `{"nixos":{"disks":[`+volumes+`]}}`) }
+	const root, data = `{"mountPoint":"/","sizeBytes":104857600}`, `{"path":"data.img","mountPoint":"/data","sizeBytes":%d}`
 	s.addVM("db", nixos(root))
 	s.observe("db", withoutBuild)
-	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70))))
-	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 70))))
-	s.refuseField(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71))), codeInvalid, "spec.nixos.volumes[1]", text.NixVolumeChanged, "data.img", 70)
+	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70<<20))))
+	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 70<<20))))
+	s.refuseField(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71<<20))), codeInvalid, "spec.nixos.disks[1]", text.NixVolumeChanged, "data.img", 70)
 }
 
 func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
@@ -494,8 +497,8 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 	}
 	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
 
-	closure := flakeSpec(&logv1.MicrovmConfig{})
-	closure.GetFlake().From, closure.GetFlake().StorePath = &logv1.Flake_Closure{Closure: aKernel}, "/nix/store/"+strings.Repeat("a", 32)+"-runner"
+	closure := flakeSpec(&blixardv1.MicrovmConfig{})
+	closure.GetFlake().From, closure.GetFlake().StorePath = &blixardv1.Flake_Closure{Closure: aKernel}, "/nix/store/"+strings.Repeat("a", 32)+"-runner"
 	s.accept(createCmd("db", closure))
 	s.refuse(&logv1.BuildVMOp{Name: "db", Refresh: true}, codePrecondition, text.ClosureNotRebuilt, "db")
 }
@@ -522,17 +525,17 @@ func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {
 // The written spec of a container has neither disks nor files, and other specs omit sizes.
 func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	s := containerScene(t)
-	layer := func(mib uint64) *logv1.VMSpec {
-		return containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: mib})
+	layer := func(mib uint64) *blixardv1.VMSpec {
+		return containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: mib * blixardv1.MiB})
 	}
 	first := s.runVM("app", layer(200)).Spec
-	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
+	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
 	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
 	s.setFreeDisk("ant", 10)
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
 	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
-		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.WritableLayerDisk, 300, 200)
+		s.refuseField(cmd, codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskShrinks, bootspec.WritableLayerDisk, 300, 200)
 	}
 	s.observe("app")
 	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 640})

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -80,7 +81,6 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	for _, v := range own {
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid})
 	}
-	syncSpecLabels(vm, nil, tx.index)
 	tx.recordDisks(vm)
 	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
 		return resp
@@ -103,8 +103,8 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 }
 
 // checkLeaseLength refuses a spec whose own lease is outside the limits of the settings.
-func (s *State) checkLeaseLength(spec *logv1.VMSpec) *logv1.Response {
-	switch l, renew, limit := spec.LeaseMs, s.meta.Settings.GetRenewMs(), s.meta.Settings.GetMaxVmLeaseMs(); {
+func (s *State) checkLeaseLength(spec *blixardv1.VMSpec) *logv1.Response {
+	switch l, renew, limit := spec.LeaseMs(), s.meta.Settings.GetRenewMs(), s.meta.Settings.GetMaxVmLeaseMs(); {
 	case l != 0 && l < 3*renew:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, l, renew, 3*renew)
 	case l > limit:
@@ -115,18 +115,18 @@ func (s *State) checkLeaseLength(spec *logv1.VMSpec) *logv1.Response {
 
 // withDefaults returns a copy of spec with the defaults filled in, so that a later change of
 // defaults does not affect existing VMs.
-func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
+func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec = clone(spec)
 	spec.Vcpus = cmp.Or(spec.Vcpus, 1)
-	spec.MemoryMib = cmp.Or(spec.MemoryMib, 512)
+	spec.MemoryBytes = cmp.Or(spec.MemoryBytes, 512*blixardv1.MiB)
 	vmspec.CompleteNixos(spec)
-	spec.OnUpdate = cmp.Or(spec.OnUpdate, logv1.OnUpdate_ON_UPDATE_NEXT_START)
-	spec.Restart = cmp.Or(spec.Restart, logv1.RestartPolicy_RESTART_POLICY_ALWAYS)
-	spec.StopGraceMs = cmp.Or(spec.StopGraceMs, 20_000)
+	spec.OnUpdate = cmp.Or(spec.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START)
+	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
+	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(20_000))
 	vmspec.CompleteHealth(spec)
-	for _, d := range spec.GetImage().GetDisks() {
-		if d.SizeMib == 0 && d.Source != nil {
-			d.SizeMib = s.sourceDiskMiB(d)
+	for _, d := range spec.GetBoot().GetDisks() {
+		if d.SizeMiB() == 0 && d.Source != nil {
+			d.SizeBytes = s.sourceDiskMiB(d) * blixardv1.MiB
 		}
 	}
 	vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
@@ -134,7 +134,7 @@ func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
 		m.Disk = vmspec.DiskOf(m)
 	}
 	if mutant.On("DefaultSticks") && spec.OnHostLoss == 0 && !vmspec.KeepsData(spec) {
-		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	}
 	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
 	// (vmspec.WaitsForHost).

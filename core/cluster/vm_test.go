@@ -11,33 +11,34 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestCreateFillsInDefaults(t *testing.T) {
 	s := newScene(t, "ant")
-	spec := statelessSpec(fields{"Networks": []*logv1.Interface{defaultInterface(8080)}, "Vcpus": 0, "MemoryMib": 0, "Labels": map[string]string{"tier": "front"}})
-	spec.GetImage().Disks[0].SizeMib = 0
+	spec := statelessSpec(fields{"Interfaces": []*blixardv1.Interface{defaultInterface(8080)}, "Vcpus": 0, "MemoryBytes": 0})
+	spec.GetBoot().Disks[0].SizeBytes = 0
 	for i, send := range []func(proto.Message) *logv1.Response{s.ignore, s.accept} {
 		vm := send(&logv1.CreateVMOp{NamePrefix: "web-", Spec: spec, ValidateOnly: i == 0}).GetVm()
 		wantFields(t, vm, fields{
 			"Uid": fmt.Sprint("7-", s.index), "RunGeneration": 1, "CreateTime": s.wallTime(), "Revision": s.index, "SpecRevision": s.index,
-			"Tags.Labels": spec.Labels, "WrittenSpec.Vcpus": 0,
+			"WrittenSpec.Vcpus": 0,
 		})
 		wantFields(t, vm.Spec, fields{
-			"Vcpus": 1, "MemoryMib": 512, "StopGraceMs": 20_000, "OnHostLoss": open, "OnUpdate": logv1.OnUpdate_ON_UPDATE_NEXT_START,
-			"Restart": logv1.RestartPolicy_RESTART_POLICY_ALWAYS, "Networks.0.Ports.0.Protocol": logv1.Protocol_PROTOCOL_TCP,
+			"Vcpus": 1, "MemoryBytes": 512 << 20, "StopGrace.Seconds": 20, "OnHostLoss": open, "OnUpdate": blixardv1.OnUpdate_ON_UPDATE_NEXT_START,
+			"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, "Interfaces.0.Ports.0.Protocol": blixardv1.Protocol_PROTOCOL_TCP,
 		})
-		wantEqual(t, vm.Spec.GetImage().Disks[0].SizeMib, 1)
+		wantEqual(t, vm.Spec.GetBoot().Disks[0].SizeMiB(), 1)
 		wantEqual(t, strings.HasPrefix(vm.Name, "web-"), true)
 	}
-	own := fields{"StopGraceMs": 7, "OnUpdate": logv1.OnUpdate_ON_UPDATE_RESTART, "Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
+	own := fields{"StopGrace": blixardv1.Milliseconds(7), "OnUpdate": blixardv1.OnUpdate_ON_UPDATE_RESTART, "RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER}
 	s.accept(&logv1.CreateVMOp{Name: "db", NamePrefix: "web-", Spec: statelessSpec(own)})
-	s.wantVM("db", fields{"Spec": statelessSpec(own, fields{"Networks": nil})})
+	s.wantVM("db", fields{"Spec": statelessSpec(own, fields{"Interfaces": nil})})
 }
 
 func TestCreateNeedsFreeNameAndThreeRenewalsInLease(t *testing.T) {
-	s := webScene(t, statelessSpec(fields{"LeaseMs": 9000}))
-	s.refuse(createCmd("db", statelessSpec(fields{"LeaseMs": 8999})), codeInvalid, text.LeaseTooShort, 8999, 3000, 9000)
+	s := webScene(t, statelessSpec(fields{"Lease": blixardv1.Milliseconds(9000)}))
+	s.refuse(createCmd("db", statelessSpec(fields{"Lease": blixardv1.Milliseconds(8999)})), codeInvalid, text.LeaseTooShort, 8999, 3000, 9000)
 	wantProto(t, s.ignore(createCmd("", statelessSpec())).Error, vmspec.ValidateVM("", statelessSpec()))
 	again := &logv1.CreateVMOp{Name: "web", Spec: statelessSpec()}
 	s.refuse(again, codeExists, text.VMExists, "web")
@@ -93,7 +94,7 @@ func TestPowerOrdersStopStartAndRestart(t *testing.T) {
 	stop, start := &logv1.PowerOp{Name: "web"}, &logv1.PowerOp{Name: "web", Run: true}
 	s.refuse(&logv1.PowerOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
 	wantProto(t, s.ignore(start).GetVm(), s.VM("web"))
-	s.accept(edited(start, fields{"Restart": true}))
+	s.accept(edited(start, fields{"RestartPolicy": true}))
 	s.wantEvents(event{"VMRestartOrdered", "web", "ant", text.RestartOrdered.With()})
 	mark := &logv1.RestartMark{Incarnation: s.VM("web").Placement.Incarnation.Index, Attempt: 4, Revision: s.index}
 	s.accept(stop)
@@ -115,7 +116,7 @@ func TestPowerClearsWhatItSupersedes(t *testing.T) {
 		{nil, fields{"Restore.Clone": true}, fields{"Restore.Name": "monday"}},
 		{fields{"Run": true}, nil, fields{"Paused": true, "Restore.Name": "monday", "HostLoss": nil, "StartFailures": nil}},
 		{fields{"Run": true}, fields{"Placement.Held": true}, fields{"Status.Phase": vmFailed}},
-		{fields{"Run": true, "Restart": true}, nil, fields{"Paused": false, "Restore": nil, "HostLoss": nil}},
+		{fields{"Run": true, "RestartPolicy": true}, nil, fields{"Paused": false, "Restore": nil, "HostLoss": nil}},
 	} {
 		s := base.fork()
 		s.editVM("web", c.vm)

@@ -460,9 +460,9 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	}
 	spec := vmspec.WithoutOwnMounts(clone(p.Spec))
 	spec.Service = ""
-	for _, n := range spec.Networks {
+	for _, n := range spec.NetworkInterfaces() {
 		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
-		if op.Memory && tx.Network(n.Network).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses
+		if op.Memory && tx.Network(n.GetNetwork()).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CloneSharesAddresses, p.Name, n.GetNetwork())
 		}
 	}

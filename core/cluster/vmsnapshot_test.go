@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -24,12 +25,12 @@ const (
 func snapshotScene(t *testing.T) *scene {
 	s := singleNodeScene(t)
 	f := defaultFacts()
-	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}}
+	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}}
 	s.apply(&logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f})
 	kernel := strings.Repeat("a", 64)
 	s.apply(&logv1.AnnounceOp{Digest: kernel, Size: 5, NodeId: 1})
-	s.accept(createCmd("web", &logv1.VMSpec{MemoryMib: 100, Networks: noInterfaces(), Source: &logv1.VMSpec_Image{Image: &logv1.Image{
-		Kernel: &logv1.Artifact{Digest: kernel, Size: 5}, Disks: []*logv1.Disk{{Name: "data", SizeMib: 50}},
+	s.accept(createCmd("web", &blixardv1.VMSpec{MemoryBytes: 100 << 20, Interfaces: noInterfaces(), Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
+		Kernel: &blixardv1.ImageRef{Digest: kernel, SizeBytes: 5}, Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 50 << 20}},
 	}}}))
 	s.reportSnapshots(nil)
 	return s
@@ -152,9 +153,9 @@ func TestFailedSnapshotReleasesSpace(t *testing.T) {
 }
 
 func TestUnsupportedSnapshotIsRefused(t *testing.T) {
-	for hypervisor, why := range map[logv1.Hypervisor]string{
-		logv1.Hypervisor_HYPERVISOR_QEMU: "", logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR: "",
-		logv1.Hypervisor_HYPERVISOR_FIRECRACKER: "", logv1.Hypervisor_HYPERVISOR_PROCESS: "process does not support snapshot",
+	for hypervisor, why := range map[blixardv1.Hypervisor]string{
+		blixardv1.Hypervisor_HYPERVISOR_QEMU: "", blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR: "",
+		blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER: "", blixardv1.Hypervisor_HYPERVISOR_PROCESS: "process does not support snapshot",
 	} {
 		s := snapshotScene(t)
 		vm := clone(s.VM("web"))
@@ -170,7 +171,7 @@ func TestUnsupportedSnapshotIsRefused(t *testing.T) {
 	s.refuseWith(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"}, "the VM uses PCI devices of its host")
 	vm = clone(vm)
 	vm.Placement.Devices = nil
-	vm.Spec.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}}
+	vm.Spec.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu"}}
 	s.lastTx().putRecord(vmKey("web"), vm)
 	s.refuseWith(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"}, "the VM uses PCI devices of its host")
 }
@@ -179,10 +180,10 @@ func TestUnsupportedSnapshotIsRefused(t *testing.T) {
 func TestSnapshotChecksRunningSpec(t *testing.T) {
 	s := snapshotScene(t)
 	vm := clone(s.VM("web"))
-	vm.Spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
+	vm.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
 	s.lastTx().putRecord(vmKey("web"), vm)
 	spec := clone(vm.Spec)
-	spec.Volumes, spec.Networks = nil, noInterfaces()
+	spec.Volumes, spec.Interfaces = nil, noInterfaces()
 	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
 	if vm := s.VM("web"); len(vm.Spec.Volumes) != 0 || vm.Status.SpecGeneration == vm.SpecGeneration {
 		t.Fatal(vm)
@@ -259,12 +260,12 @@ func TestCloneStartsOnHostOfSnapshot(t *testing.T) {
 func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 	for _, c := range []struct {
 		name, vm, reason, says string
-		loss                   logv1.OnHostLoss
+		loss                   blixardv1.OnHostLoss
 		gone                   bool
 	}{
-		{"replaced", "web", "NoHostFits", "no host can run it now", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, true},
-		{"waits", "web", "HostLost", "the snapshot s from which it was to resume is there, too", logv1.OnHostLoss_ON_HOST_LOSS_WAIT, false},
-		{"clone", "clone", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
+		{"replaced", "web", "NoHostFits", "no host can run it now", blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, true},
+		{"waits", "web", "HostLost", "the snapshot s from which it was to resume is there, too", blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, false},
+		{"clone", "clone", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := snapshotScene(t)
@@ -277,7 +278,7 @@ func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 			vm := copyVM(s.VM(c.vm))
 			vm.Spec, vm.Placement = clone(vm.Spec), clone(vm.Placement)
 			vm.Spec.OnHostLoss = c.loss
-			vm.Placement.Lease = map[bool]logv1.LeaseClass{true: logv1.LeaseClass_LEASE_CLASS_SHORT, false: logv1.LeaseClass_LEASE_CLASS_LONG}[c.loss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE]
+			vm.Placement.Lease = map[bool]logv1.LeaseClass{true: logv1.LeaseClass_LEASE_CLASS_SHORT, false: logv1.LeaseClass_LEASE_CLASS_LONG}[c.loss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE]
 			s.lastTx().putRecord(vmKey(vm.Name), vm)
 			n := s.Node(1)
 			s.apply(&logv1.FenceOp{NodeId: 1, Epoch: n.Host.Epoch, Term: s.term, WaitedNs: 1 << 60})
@@ -340,8 +341,8 @@ const snapDeleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 
 // snapshotSpec returns a spec whose snapshot needs up to 130 MiB: the memory, the writable disk, and
 // 16 MiB of device state. The VM itself needs 53 MiB.
-func snapshotSpec() *logv1.VMSpec {
-	return specWithDisks(&logv1.Disk{Name: "base", Source: aKernel, SizeMib: 3, ReadOnly: true}, &logv1.Disk{Name: "data", SizeMib: 50})
+func snapshotSpec() *blixardv1.VMSpec {
+	return specWithDisks(&blixardv1.Disk{Name: "base", Source: aKernel, SizeBytes: 3 << 20, ReadOnly: true}, &blixardv1.Disk{Name: "data", SizeBytes: 50 << 20})
 }
 
 func (s *scene) orderSnapshot(name, vm string) *logv1.VMSnapshot {
@@ -384,7 +385,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", snapshotSpec())
 	resize := func(vcpus uint32) {
-		s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: vcpus}})
+		s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: vcpus}})
 	}
 	resize(2)
 	s.observe("web")
@@ -396,7 +397,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 		p := s.orderSnapshot(name, "web")
 		wantProto(t, p, &logv1.VMSnapshot{
 			Name: name, Uid: s.newUID(), Vm: "web", VmUid: vm.Uid, Spec: vm.Spec, SpecGeneration: 2, SpecHash: hash[:], NodeId: s.id("ant"), Node: "ant",
-			State: snapCreating, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, Incarnation: vm.Placement.Incarnation,
+			State: snapCreating, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, Incarnation: vm.Placement.Incarnation,
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotOrdered.With(name)})
@@ -439,7 +440,7 @@ func TestOnlyASteadilyRunningVMHasSnapshots(t *testing.T) {
 		{request(&logv1.RestoreSnapshotOp{Name: "old"}), text.IsStartingFromSnapshot.With("old"), text.WaitUntilRunning.With()},
 		{request(&logv1.MigrateVMOp{Name: "web"}), text.IsMoving.With(), text.WaitForMove.With()},
 		{(*scene).drainOffline, text.IsLeaving.With(), text.WaitUntilElsewhere.With()},
-		{request(updateCmd("web", specWithShares(&logv1.Share{Tag: "srv", Source: "/srv"}))), text.ShareSnapshots.With(), ""},
+		{request(updateCmd("web", specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"}))), text.ShareSnapshots.With(), ""},
 		{func(s *scene) { s.deleteAndAck("web"); s.runVM("web", inlineSpec("{ }", 100)) }, text.NixSnapshots.With(), ""},
 		{func(s *scene) {
 			s.addVolume("data", 30, "")
@@ -601,17 +602,17 @@ func TestCloneGetsItsOwnAddresses(t *testing.T) {
 	p := s.takeSnapshot("snap", "web")
 	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone", Memory: true}, codePrecondition, text.CloneSharesAddresses, "snap", "lan")
 	vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone"}).GetVm()
-	wantList(t, vm.Spec.Networks, defaultInterface(), networkInterface("lan"))
+	wantList(t, vm.Spec.Interfaces, defaultInterface(), networkInterface("lan"))
 	wantProto(t, vm.Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, NodeId: s.id("ant"), Clone: true})
 }
 
 func TestCloneWithMemoryHasTheNetworksOfItsOriginal(t *testing.T) {
-	for _, want := range [][]*logv1.Interface{nil, {defaultInterface()}} {
+	for _, want := range [][]*blixardv1.Interface{nil, {defaultInterface()}} {
 		s := equippedScene(t)
 		s.runVM("web", imageSpec(want...))
 		s.takeSnapshot("snap", "web")
 		vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone", Memory: true}).GetVm()
-		wantList(t, vm.Spec.Networks, want...)
+		wantList(t, vm.Spec.Interfaces, want...)
 		wantEqual(t, vm.Restore.Memory, true)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -131,7 +132,7 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 
 // hostForVolume returns the emptiest host that fits a volume and, if beside is not nil, a VM with
 // that spec. The result is nil if none does.
-func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *logv1.Node {
+func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *blixardv1.VMSpec) *logv1.Node {
 	n := schedule.Need{}
 	if beside != nil {
 		if spec, resp := s.resolveContainer(beside, nil); resp == nil {
@@ -181,7 +182,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	case op.SizeMib == v.Spec.SizeMib:
 		return volumeResponse(v)
 	case op.SizeMib < v.Spec.SizeMib:
-		return &logv1.Response{Error: invalidField("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
+		return &logv1.Response{Error: invalidField("size_bytes", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
 	case record.IsVolumeMigrating(v):
@@ -292,7 +293,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 		}
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		switch {
-		case m.Own:
+		case vmspec.IsOwnMount(m):
 			list = append(list, &logv1.VolumeHold{Volume: m.Volume, Uid: cmp.Or(v.GetUid(), s.ownVolumeUID(m.Disk))})
 			continue
 		case v == nil:
@@ -345,7 +346,7 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 
 // addVolumeNeeds restricts n to the hosts of the spec's volumes. The size of the unbound volumes is
 // added to n, and returned. If moving is not nil, that VM may also go to the in-sync copies that no other VM uses.
-func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *logv1.VM) (mib uint64) {
+func (s *State) addVolumeNeeds(n *schedule.Need, spec *blixardv1.VMSpec, moving *logv1.VM) (mib uint64) {
 	for _, m := range spec.GetVolumes() {
 		v := s.Volume(m.Volume)
 		switch {
@@ -394,8 +395,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 			if c := copies.On(v, node); c != nil {
 				o = s.copyOrder(v, c)
 			}
-			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
-			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
+			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: vmspec.IsOwnMount(m)}
+			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); vmspec.IsOwnMount(m) && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
 				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.DiskHasContent(d)}
 			}
 			list = append(list, config)

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // storageScene returns a cluster with a kernel, and three hosts with 1000 MiB of disk each.
@@ -36,11 +37,11 @@ func storageScene(t testingT) *scene {
 }
 
 // specWithVolumes returns a spec with volumes such as "data" or "data:ro".
-func specWithVolumes(volumes ...string) *logv1.VMSpec {
+func specWithVolumes(volumes ...string) *blixardv1.VMSpec {
 	s := imageSpec()
 	for _, text := range volumes {
 		name, how, _ := strings.Cut(text, ":")
-		s.Volumes = append(s.Volumes, &logv1.VolumeMount{Volume: name, ReadOnly: how == "ro"})
+		s.Volumes = append(s.Volumes, &blixardv1.VolumeMount{Volume: name, ReadOnly: how == "ro"})
 	}
 	return s
 }
@@ -261,15 +262,15 @@ func TestWrongVolumesAreRefused(t *testing.T) {
 	s.refuseWith(createCmd("web", specWithVolumes("a", "a:ro")), "occurs more than once")
 	s.refuseWith(createCmd("web", specWithVolumes(strings.Repeat("a", 21))), "is not a valid name of a disk")
 	spec := specWithVolumes("a")
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: spec}, "runs only on the host that has them")
 	spec = specWithVolumes("a")
-	spec.Source = &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}}
+	spec.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}
 	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: spec}, "only VMs with image or boot can have volumes")
 	s.accept(&logv1.CreateVolumeOp{
 		Name: "q", Spec: &logv1.VolumeSpec{SizeMib: 1, Format: logv1.VolumeFormat_VOLUME_FORMAT_QCOW2}})
 	spec = specWithVolumes("q")
-	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: spec}, "which has the format qcow2")
 }
 
@@ -477,16 +478,16 @@ func TestCreateVolumeRefusals(t *testing.T) {
 }
 
 func TestUploadedVolumeGetsHostWithSpaceForItsVM(t *testing.T) {
-	disk := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 25})
-	container := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 220}) // 3 MiB of image, and a tenth of the writable layer
+	disk := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 25 << 20})
+	container := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 220 << 20}) // 3 MiB of image, and a tenth of the writable layer
 	for _, c := range []struct {
 		mib    uint64
-		beside *logv1.VMSpec
+		beside *blixardv1.VMSpec
 		host   string
 	}{
 		{100, nil, "ant"}, {101, nil, "bee"}, {200, nil, "bee"}, {201, nil, ""},
 		{175, disk, "bee"}, {176, disk, ""}, {175, container, "bee"}, {176, container, ""},
-		{5, onHost("bee", containerSpec(&logv1.ContainerImage{Reference: "missing"})), "bee"},
+		{5, onHost("bee", containerSpec(&blixardv1.ContainerImage{Reference: "missing"})), "bee"},
 	} {
 		s := containerScene(t)
 		s.addVolume("old", 30, "bee")
@@ -507,12 +508,12 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	s.refuse(grow(20), codeNotFound, text.VolumeNotFound, "data")
 	v := s.addVolume("data", 20, "")
 	wantProto(t, s.ignore(grow(20)).GetVolume(), v)
-	s.refuseField(grow(19), codeInvalid, "size_mib", text.VolumeShrinks, "data", 20, 19)
-	s.refuseInvalid(grow(1<<40), "spec.size_mib")
+	s.refuseField(grow(19), codeInvalid, "size_bytes", text.VolumeShrinks, "data", 20, 19)
+	s.refuseInvalid(grow(1<<40), "spec.size_bytes")
 	wantFields(t, s.accept(grow(30)).GetVolume(), fields{"Spec.SizeMib": 30, "Status": v.Status, "OrderRevision": 0})
 
 	spec := specWithVolumes("data:ro")
-	spec.Volumes[0].Disk, spec.Volumes[0].Limit = "vdb", &logv1.DiskLimit{OpsPerSecond: 90}
+	spec.Volumes[0].Disk, spec.Volumes[0].Limit = "vdb", &blixardv1.DiskLimit{OpsPerSecond: 90}
 	s.accept(createCmd("unplaced", onHost("cat", clone(spec))))
 	s.runVM("web", spec)
 	s.runVM("db", spec)
@@ -631,7 +632,7 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 	wantValues(t, n.Wants, vmspec.WantQcow2)
 
 	spec := specWithVolumes("bound", "q1")
-	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	s.refuseField(createCmd("web", spec), codePrecondition, "spec.volumes[1]", text.Qcow2Unsupported, "q1")
 	s.runVM("web", specWithVolumes("bound", "q1"))
 }
@@ -754,9 +755,9 @@ func TestLostHostLosesItsVolumes(t *testing.T) {
 
 func TestUploadedVolumeRequiresValidSpecOfItsVM(t *testing.T) {
 	s := equippedScene(t)
-	for field, spec := range map[string]*logv1.VMSpec{
-		"spec.networks[0].ports[0].host_port": imageSpec(defaultInterface(1 << 16)),
-		"spec.image.disks[0].size_mib":        specWithDisks(&logv1.Disk{Name: "root", SizeMib: 1<<64 - 60000}), // the sum with the volume is 0
+	for field, spec := range map[string]*blixardv1.VMSpec{
+		"spec.interfaces[0].ports[0].host_port": imageSpec(defaultInterface(1 << 16)),
+		"spec.boot.disks[0].size_bytes":         specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 1<<64 - 60000<<20}), // the sum with the volume is 0
 	} {
 		s.refuseInvalid(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 60000}, Written: true, Beside: spec}, field)
 	}
@@ -771,7 +772,7 @@ func (s *scene) setFreeDisk(host string, mib int) {
 // checks that the last entry has placed the VM.
 func (s *scene) awaitDisk(host string) (wantPlaced func()) {
 	s.setFreeDisk(host, 0)
-	vm := s.accept(createCmd(fmt.Sprint("waiter", s.index), onHost(host, specWithDisks(&logv1.Disk{Name: "d", SizeMib: 1})))).GetVm()
+	vm := s.accept(createCmd(fmt.Sprint("waiter", s.index), onHost(host, specWithDisks(&blixardv1.Disk{Name: "d", SizeBytes: 1 << 20})))).GetVm()
 	return func() {
 		s.t.Helper()
 		wantFields(s.t, s.VM(vm.Name), fields{"Placement.Incarnation.Index": s.index})

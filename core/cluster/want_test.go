@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Short names for the values that tests compare most.
@@ -42,8 +43,8 @@ const (
 	epochFencedLong = logv1.EpochState_EPOCH_STATE_FENCED_LONG
 	epochOff        = logv1.EpochState_EPOCH_STATE_OFF
 
-	kindQEMU        = logv1.Hypervisor_HYPERVISOR_QEMU
-	kindFirecracker = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	kindQEMU        = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	kindFirecracker = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 )
 
 // testingT is what tests, benchmarks and the properties of package rapid have in common.

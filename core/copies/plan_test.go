@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func noLabels(*logv1.Node) map[string]string { return nil }
@@ -105,7 +106,7 @@ func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 
 // vmOn returns a VM that is placed on host, and has a disk without copies on diskHost. Both may be 0.
 func vmOn(host, diskHost uint64, run bool) *logv1.VM {
-	vm := &logv1.VM{Spec: &logv1.VMSpec{}, Run: run, RunGeneration: 1, Deallocated: !run}
+	vm := &logv1.VM{Spec: &blixardv1.VMSpec{}, Run: run, RunGeneration: 1, Deallocated: !run}
 	if host != 0 {
 		vm.Placement = &logv1.Placement{NodeId: host}
 	}

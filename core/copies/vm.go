@@ -10,11 +10,12 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Survives reports whether a VM would start on another host with all its data, if its host were lost now.
 func Survives(vm *logv1.VM) bool {
-	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
 // IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay out of sync.
@@ -34,7 +35,7 @@ func Anchor(vm *logv1.VM) uint64 {
 		return 0
 	}
 	for _, d := range vm.Disks {
-		if (d.Made || d.WrittenBy != nil || d.Awaited) && d.Missing == "" && vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		if (d.Made || d.WrittenBy != nil || d.Awaited) && d.Missing == "" && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 			return d.NodeId
 		}
 	}
@@ -107,7 +108,7 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 
 // CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
 func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
-	if len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 {
+	if len(vm.Disks) > 0 || len(vm.Spec.AttachedShares()) > 0 {
 		return nil
 	}
 	for i, h := range vm.Volumes {
@@ -409,7 +410,7 @@ func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 		}
 	}
 	for _, h := range vm.Volumes {
-		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetImage() == nil {
+		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetBoot() == nil {
 			add(v.NodeId)
 			for _, c := range v.Copies {
 				if c.Mirror != nil {

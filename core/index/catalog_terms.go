@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Term is a property by which records can be found.
@@ -49,7 +50,7 @@ func OfVM(name string) Term { return Term("v" + name) }
 func OfProject(name string) Term { return Term("f" + name) }
 
 // WithHypervisor returns the term of the hosts with a version of a hypervisor. No host has that of an empty version.
-func WithHypervisor(h logv1.Hypervisor, version string) Term {
+func WithHypervisor(h blixardv1.Hypervisor, version string) Term {
 	return Term("y" + placement.VersionClass(h, version))
 }
 
@@ -123,7 +124,7 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 		if project := r.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
 			terms = append(terms, OfProject(project))
 		}
-		for _, w := range r.Spec.GetNetworks() {
+		for _, w := range r.Spec.NetworkInterfaces() {
 			for _, p := range w.Ports {
 				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
 			}

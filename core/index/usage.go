@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/sorted"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // This file indexes the VMs by what they use, so that no request about an image or a secret visits all VMs.
@@ -71,7 +72,7 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 		x.countSpec(now.GetName(), now.GetSpec(), now.GetPins(), +1)
 		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
 	}
-	if was, is := old.GetWrittenSpec().GetContainer().GetReference(), now.GetWrittenSpec().GetContainer().GetReference(); was != is {
+	if was, is := old.GetWrittenSpec().GetImage().GetReference(), now.GetWrittenSpec().GetImage().GetReference(); was != is {
 		x.countReference(now.GetName(), is, +1)
 		x.countReference(old.GetName(), was, -1)
 	}
@@ -108,7 +109,7 @@ func (x *Usage) UpdateHistory(old, now *logv1.History) {
 	}
 }
 
-func (x *Usage) countSpec(vm string, spec *logv1.VMSpec, pins *logv1.Pins, delta int) {
+func (x *Usage) countSpec(vm string, spec *blixardv1.VMSpec, pins *logv1.Pins, delta int) {
 	for _, a := range record.InputArtifacts(spec, pins) {
 		x.count(artifact+a.Digest, vm, delta)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -25,7 +26,7 @@ type Networks func(name string) *logv1.ClusterNetwork
 // interface: the running guest may still use it, and a rollback needs it again. They are released with the
 // VM's record, when no instance can be running.
 func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *logv1.Error) {
-	want, unused := vm.Spec.GetNetworks(), slices.Clone(vm.Attachments)
+	want, unused := vm.Spec.NetworkInterfaces(), slices.Clone(vm.Attachments)
 	list := make([]*logv1.Attachment, len(want))
 	for _, turn := range []fixedPart{fixedAddress, fixedMAC, fixedNothing} {
 		for i, w := range want {
@@ -56,7 +57,7 @@ const (
 	fixedNothing
 )
 
-func fixedPartOf(w *logv1.Interface) fixedPart {
+func fixedPartOf(w *blixardv1.Interface) fixedPart {
 	switch {
 	case w.Address != "":
 		return fixedAddress
@@ -67,18 +68,21 @@ func fixedPartOf(w *logv1.Interface) fixedPart {
 }
 
 // matches reports whether the existing attachment a can be reused for the interface w.
-func matches(a *logv1.Attachment, w *logv1.Interface) bool {
+func matches(a *logv1.Attachment, w *blixardv1.Interface) bool {
 	return a.Network == w.GetNetwork() &&
 		(w.Address == "" && !a.FixedAddress || w.Address != "" && (w.Address == a.Address || mutant.On("OldAddressIsKept"))) &&
 		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
 }
 
-func interfaceField(i int) string { return fmt.Sprintf("spec.networks[%d]", i) }
+// interfaceField returns the path of a VM's i-th interface on a network, in its effective spec.
+func interfaceField(vm *logv1.VM, i int) string {
+	return fmt.Sprintf("spec.interfaces[%d]", len(vm.Spec.NixosInterfaces())+i)
+}
 
 // newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the
 // index may not contain yet, and nil for those that are not chosen yet.
 func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, networks Networks) (*logv1.Attachment, *logv1.Error) {
-	w := vm.Spec.Networks[i]
+	w := vm.Spec.NetworkInterfaces()[i]
 	a := &logv1.Attachment{Network: w.GetNetwork(), Mac: strings.ToLower(w.Mac)}
 	isTaken := func(mac string) bool {
 		_, taken := x.macs.Get(mac)
@@ -86,7 +90,7 @@ func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, netw
 	}
 	if isTaken(a.Mac) && a.Mac != "" {
 		owner, _ := x.macs.Get(a.Mac)
-		return nil, errState(interfaceField(i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
+		return nil, errState(interfaceField(vm, i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
 	}
 	for try := 0; a.Mac == "" || isTaken(a.Mac); try++ {
 		a.Mac = deriveMAC(vm.Uid, i, try)
@@ -94,9 +98,9 @@ func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, netw
 	n := networks(a.Network)
 	switch {
 	case n == nil:
-		return nil, errState(interfaceField(i)+".network", text.SpecNetworkNotFound, a.Network)
+		return nil, errState(interfaceField(vm, i)+".network", text.SpecNetworkNotFound, a.Network)
 	case n.Spec.Cidr == "" && w.Address != "":
-		return nil, errState(interfaceField(i)+".address", text.NetworkWithoutRange, a.Network)
+		return nil, errState(interfaceField(vm, i)+".address", text.NetworkWithoutRange, a.Network)
 	case n.Spec.Cidr == "":
 		return a, nil
 	case n.Spec.Cidr6 != "":
@@ -115,7 +119,7 @@ func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *l
 			mine = append(mine, numberOf(o.Address))
 		}
 	}
-	p, fixed, field := poolOf(n.Spec), vm.Spec.Networks[i].Address, interfaceField(i)+".address"
+	p, fixed, field := poolOf(n.Spec), vm.Spec.NetworkInterfaces()[i].Address, interfaceField(vm, i)+".address"
 	if fixed == "" {
 		if number, ok := x.lowestFree(p, mine); ok {
 			return number, nil
@@ -157,7 +161,7 @@ func deriveMAC(uid string, i, try int) string {
 
 // InterfaceConfigs returns the configuration of each interface in a VM's spec, for its host.
 func InterfaceConfigs(vm *logv1.VM, networks Networks) (list []*logv1.InterfaceConfig) {
-	for i := range vm.Spec.GetNetworks() {
+	for i := range vm.Spec.NetworkInterfaces() {
 		a := vm.Attachments[i]
 		spec := networks(a.Network).GetSpec()
 		c := &logv1.InterfaceConfig{Mac: a.Mac, Network: a.Network, Bridge: spec.GetBridge(), Dns: spec.GetDns(), Internal: spec.GetInternal()}

@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The limits of a report.
@@ -39,7 +40,7 @@ func CleanReport(host *logv1.Node, r *logv1.HostNetwork, site Site) *logv1.HostN
 	for _, c := range head(r.PortConflicts, maxEntries) {
 		out.PortConflicts = append(out.PortConflicts, &logv1.PortConflict{
 			VmUid: cleanText(c.GetVmUid(), maxShortText), Port: c.GetPort(), Program: cleanText(c.GetProgram(), maxShortText),
-			Protocol: min(max(c.GetProtocol(), logv1.Protocol_PROTOCOL_TCP), logv1.Protocol_PROTOCOL_UDP),
+			Protocol: min(max(c.GetProtocol(), blixardv1.Protocol_PROTOCOL_TCP), blixardv1.Protocol_PROTOCOL_UDP),
 		})
 	}
 	for _, f := range head(r.Floating, maxEntries) {

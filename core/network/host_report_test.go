@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestReportOfAHostIsBounded(t *testing.T) {
@@ -27,7 +28,7 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	want := &logv1.HostNetwork{
 		Mode: logv1.NetworkMode_NETWORK_MODE_NONE, Detail: "[2J" + strings.Repeat("ä", 148), Addresses: []string{"10.0.0.2/24"},
 		Routes: report.Routes[:maxRoutes], UnreachablePeers: []uint64{1, 3},
-		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Protocol: logv1.Protocol_PROTOCOL_TCP, Program: "ab"}},
+		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: "ab"}},
 	}
 	for _, r := range []*logv1.HostNetwork{report, want} { // the leader cleans a report, and Apply does so again
 		if got := CleanReport(host, r, site); !proto.Equal(got, want) {

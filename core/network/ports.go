@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -19,7 +20,7 @@ import (
 //
 // Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
 // A deallocated VM publishes none.
-func PublishedPorts(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
+func PublishedPorts(vm *logv1.VM, w *blixardv1.Interface) []*blixardv1.PortForward {
 	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
@@ -27,16 +28,16 @@ func PublishedPorts(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
 }
 
 // allPublished returns the published ports of all interfaces. The VM may be nil.
-func allPublished(vm *logv1.VM) (list []*logv1.PortForward) {
-	for _, w := range vm.GetSpec().GetNetworks() {
+func allPublished(vm *logv1.VM) (list []*blixardv1.PortForward) {
+	for _, w := range vm.GetSpec().NetworkInterfaces() {
 		list = append(list, PublishedPorts(vm, w)...)
 	}
 	return list
 }
 
 // allWanted returns the ports in the spec of a VM, which may be nil.
-func allWanted(vm *logv1.VM) (list []*logv1.PortForward) {
-	for _, w := range vm.GetSpec().GetNetworks() {
+func allWanted(vm *logv1.VM) (list []*blixardv1.PortForward) {
+	for _, w := range vm.GetSpec().NetworkInterfaces() {
 		list = append(list, w.Ports...)
 	}
 	return list
@@ -45,7 +46,7 @@ func allWanted(vm *logv1.VM) (list []*logv1.PortForward) {
 // publication is a range of ports that the VM with a name has published.
 type publication struct {
 	vm, service string
-	ports       *logv1.PortForward
+	ports       *blixardv1.PortForward
 }
 
 // String leaves out the pointer, which differs between equal indexes.
@@ -55,7 +56,7 @@ func (p publication) String() string {
 
 // portKey sorts by protocol, address and port. The ranges of one protocol and address overlap only within a service.
 // The name of the VM follows the key.
-func portKey(protocol logv1.Protocol, address string, port uint32) string {
+func portKey(protocol blixardv1.Protocol, address string, port uint32) string {
 	return fmt.Sprintf("%d %s %05d", protocol, canonical(address), port)
 }
 
@@ -68,10 +69,10 @@ func canonical(address string) string {
 }
 
 // boundKey sorts by protocol and port. The address and the name of the VM follow the key.
-func boundKey(protocol logv1.Protocol, port uint32) string { return portKey(protocol, "", port) }
+func boundKey(protocol blixardv1.Protocol, port uint32) string { return portKey(protocol, "", port) }
 
 // boundKeys returns the keys in Index.bound for a forward of a VM.
-func boundKeys(p *logv1.PortForward, vm string) (keys []string) {
+func boundKeys(p *blixardv1.PortForward, vm string) (keys []string) {
 	for port := p.HostPort; p.Address != "" && port <= vmspec.LastPort(vmspec.HostPorts(p)); port++ {
 		keys = append(keys, boundKey(p.Protocol, port)+p.Address+" "+vm)
 	}
@@ -98,7 +99,7 @@ func (x *Index) updatePorts(old, now *logv1.VM) {
 }
 
 // findOverlap returns a publication that overlaps p, and is not one of a VM or its service. The VM may be nil.
-func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publication, ok bool) {
+func (x *Index) findOverlap(p *blixardv1.PortForward, vm *logv1.VM) (found publication, ok bool) {
 	last := vmspec.LastPort(vmspec.HostPorts(p))
 	isForeign := func(o publication) bool {
 		return o.vm != vm.GetName() && (o.service == "" || o.service != vm.GetSpec().GetService())
@@ -130,7 +131,7 @@ func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publicati
 
 // PublisherAt returns the name of a VM that limits a published port to an address, or "".
 func (x *Index) PublisherAt(address string) (vm string) {
-	for _, protocol := range []logv1.Protocol{logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP} {
+	for _, protocol := range []blixardv1.Protocol{blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP} {
 		x.published.Ascend(portKey(protocol, address, 0), func(_ string, o publication) bool {
 			if o.ports.Address == address {
 				vm = o.vm
@@ -167,10 +168,10 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 	if rules.Lowest != 0 && (count > max(maxPortsOfVM, countPorts(had)) || more > 0 && x.portCount+more > maxPortsOfCluster) {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, count, x.portCount+more, maxPortsOfVM, maxPortsOfCluster)
 	}
-	for i, w := range vm.Spec.GetNetworks() {
+	for i, w := range vm.Spec.NetworkInterfaces() {
 		for j, p := range w.Ports {
-			isOld := slices.ContainsFunc(had, func(o *logv1.PortForward) bool { return sameHostPorts(o, p) })
-			field := fmt.Sprintf("%s.ports[%d]", interfaceField(i), j)
+			isOld := slices.ContainsFunc(had, func(o *blixardv1.PortForward) bool { return sameHostPorts(o, p) })
+			field := fmt.Sprintf("%s.ports[%d]", interfaceField(vm, i), j)
 			switch spec := rules.Network(w.GetNetwork()).GetSpec(); {
 			case spec.GetBridge() != "":
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
@@ -192,7 +193,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 	return nil
 }
 
-func countPorts(list []*logv1.PortForward) (n int) {
+func countPorts(list []*blixardv1.PortForward) (n int) {
 	for _, p := range list {
 		n += int(max(p.Count, 1))
 	}
@@ -200,13 +201,13 @@ func countPorts(list []*logv1.PortForward) (n int) {
 }
 
 // forwardOf returns a forward of ports at all addresses.
-func forwardOf(r *logv1.PortRange) *logv1.PortForward {
-	return &logv1.PortForward{HostPort: r.Port, Count: r.Count, Protocol: max(r.Protocol, logv1.Protocol_PROTOCOL_TCP)}
+func forwardOf(r *logv1.PortRange) *blixardv1.PortForward {
+	return &blixardv1.PortForward{HostPort: r.Port, Count: r.Count, Protocol: max(r.Protocol, blixardv1.Protocol_PROTOCOL_TCP)}
 }
 
 // checkAllowed refuses a port of the hosts that a network may connect to. The VM would get the connections that are
 // meant for the hosts' programs.
-func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error {
+func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.Error {
 	for n := range r.ReachingHosts {
 		for _, allowed := range n.Spec.HostPorts {
 			if vmspec.ForwardsOverlap(forwardOf(allowed), p) && !mutant.On("AllowedPortPublished") {
@@ -227,18 +228,18 @@ func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 	return nil
 }
 
-func errPublished(field string, p *logv1.PortForward, o publication) *logv1.Error {
+func errPublished(field string, p *blixardv1.PortForward, o publication) *logv1.Error {
 	shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
 	return errState(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
 }
 
-func sameHostPorts(a, b *logv1.PortForward) bool {
+func sameHostPorts(a, b *blixardv1.PortForward) bool {
 	return a.Address == b.Address && logv1.Equal(vmspec.HostPorts(a), vmspec.HostPorts(b))
 }
 
 // checkNodes refuses the port of a node, and an address at which no host would offer the ports. Hosts would also
 // divert the guests' connections to such an address.
-func (x *Index) checkNodes(field string, p *logv1.PortForward, r PortRules) *logv1.Error {
+func (x *Index) checkNodes(field string, p *blixardv1.PortForward, r PortRules) *logv1.Error {
 	a, err := netip.ParseAddr(p.Address)
 	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address) || x.hasNodeWith(byMachineAddress, p.Address)
 	last := vmspec.LastPort(vmspec.HostPorts(p))
@@ -290,8 +291,8 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 	}
 	x.conflicts.Ascend(vm.Uid+"/", func(_ string, reported []*logv1.PortConflict) bool {
 		for _, c := range reported {
-			port := &logv1.PortForward{HostPort: c.Port, Protocol: c.Protocol}
-			if c.VmUid == vm.Uid && slices.ContainsFunc(published, func(p *logv1.PortForward) bool { return vmspec.ForwardsOverlap(p, port) }) {
+			port := &blixardv1.PortForward{HostPort: c.Port, Protocol: c.Protocol}
+			if c.VmUid == vm.Uid && slices.ContainsFunc(published, func(p *blixardv1.PortForward) bool { return vmspec.ForwardsOverlap(p, port) }) {
 				list = append(list, c)
 			}
 		}
@@ -337,7 +338,7 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 // withDefaults returns copies of ranges in which equal ranges have equal fields.
 func withDefaults(ranges []*logv1.PortRange) (list []*logv1.PortRange) {
 	for _, r := range ranges {
-		list = append(list, &logv1.PortRange{Port: r.Port, Count: max(r.Count, 1), Protocol: max(r.Protocol, logv1.Protocol_PROTOCOL_TCP)})
+		list = append(list, &logv1.PortRange{Port: r.Port, Count: max(r.Count, 1), Protocol: max(r.Protocol, blixardv1.Protocol_PROTOCOL_TCP)})
 	}
 	return list
 }

@@ -9,7 +9,7 @@ import (
 
 // routedNetworks returns the names of the routed networks in a VM's newest spec, each once.
 func routedNetworks(vm *logv1.VM) (names []string) {
-	for _, a := range vm.GetAttachments()[:min(len(vm.GetAttachments()), len(vm.GetSpec().GetNetworks()))] {
+	for _, a := range vm.GetAttachments()[:min(len(vm.GetAttachments()), len(vm.GetSpec().NetworkInterfaces()))] {
 		if IsRouted(a) && !slices.Contains(names, a.Network) {
 			names = append(names, a.Network)
 		}

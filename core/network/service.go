@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // This file makes the cluster's decisions about replicas: the VMs that have one VMSpec.service.
@@ -66,12 +67,12 @@ func InService(vm *logv1.VM) bool {
 
 // CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
 // their connections. lowestPort is the lowest port that the caller may publish.
-func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*logv1.VMSpec) bool) *logv1.Error {
-	isPrivileged := func(i *logv1.Interface) bool {
-		return slices.ContainsFunc(i.Ports, func(p *logv1.PortForward) bool { return p.HostPort < lowestPort })
+func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*blixardv1.VMSpec) bool) *logv1.Error {
+	isPrivileged := func(i *blixardv1.Interface) bool {
+		return slices.ContainsFunc(i.Ports, func(p *blixardv1.PortForward) bool { return p.HostPort < lowestPort })
 	}
 	for _, r := range replicas {
-		if reachesHost(r.Spec) || slices.ContainsFunc(r.Spec.Networks, isPrivileged) {
+		if reachesHost(r.Spec) || slices.ContainsFunc(r.Spec.NetworkInterfaces(), isPrivileged) {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, r.Spec.Service, r.Name, lowestPort)
 		}
 	}

@@ -72,7 +72,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 	for i := range list {
 		a, service := logv1.Clone(list[i]), vm.Spec.GetService()
 		list[i], a.ServiceAddress, a.ServiceAddress6 = a, "", ""
-		if service == "" || !IsRouted(a) || i >= len(vm.Spec.Networks) {
+		if service == "" || !IsRouted(a) || i >= len(vm.Spec.NetworkInterfaces()) {
 			continue
 		}
 		n := networks(a.Network)

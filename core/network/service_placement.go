@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -58,12 +59,14 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 		}
 	}
 	// A second instance must not write the VM's data, or repeat the work of a program without clients.
-	if len(vm.Spec.Volumes)+len(vm.Spec.Shares) > 0 || len(vm.Spec.Networks) == 0 || ReplicaStateOf(vm) == portless || vm.StandInFor != "" {
+	if len(vm.Spec.Volumes)+len(vm.Spec.AttachedShares()) > 0 || len(vm.Spec.NetworkInterfaces()) == 0 || ReplicaStateOf(vm) == portless || vm.StandInFor != "" {
 		return Relief{}
 	}
 	spec := logv1.Clone(vm.Spec)
-	spec.Labels, spec.Prebuild, spec.Copies, spec.OnHostLoss = nil, 0, 1, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	for _, i := range spec.Networks {
+	spec.Prebuild = 0
+	spec.Copies = 1
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	for _, i := range spec.NetworkInterfaces() {
 		i.Address, i.Mac = "", ""
 	}
 	if f := spec.GetFlake(); f != nil && f.Attribute == "" {

@@ -80,7 +80,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	releasesPorts := vm.GetDeleting() && !vm.Deallocated && vm.Spec.GetService() != ""
 	for i, a := range vm.GetAttachments() {
 		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
-		if current := vm.Spec.GetNetworks(); i < len(current) {
+		if current := vm.Spec.NetworkInterfaces(); i < len(current) {
 			row.Aliases, row.Ports, row.Detached = current[i].Aliases, PublishedPorts(vm, current[i]), false
 			if row.ServiceAddress, row.ServiceAddress6 = a.ServiceAddress, a.ServiceAddress6; releasesPorts {
 				row.Ports = current[i].Ports

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -89,12 +90,12 @@ func IsSchedulable(n *logv1.Node) bool {
 func ChoiceOf(k *hypervisor.Kind) schedule.Choice {
 	return schedule.Choice{
 		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
-		Taps: k.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU,
+		Taps: k.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU,
 	}
 }
 
 func PortOf(p *logv1.HostPort) schedule.Port {
-	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == logv1.Protocol_PROTOCOL_UDP}
+	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == blixardv1.Protocol_PROTOCOL_UDP}
 }
 
 // NeedOf returns need with the resources and ports that p reserves. They may still include those of another spec.
@@ -157,7 +158,7 @@ func networkClass(n *logv1.Node) string {
 func kvmClass(usable bool) string { return fmt.Sprint("kvm ", usable) }
 
 // VersionClass is among the LiveClasses of a host with a version of a hypervisor, with or without KVM.
-func VersionClass(h logv1.Hypervisor, version string) string {
+func VersionClass(h blixardv1.Hypervisor, version string) string {
 	return fmt.Sprintf("version %d %s", h, version)
 }
 

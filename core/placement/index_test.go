@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const overcommit = 2000
@@ -52,7 +53,7 @@ func (d dice) node(id uint64, old *logv1.Node) *logv1.Node {
 	h.Facts = &logv1.HostFacts{
 		Capacity: d.resources(4), Labels: d.labels(), Kvm: &logv1.KVM{Usable: !d.rarely()},
 		Nix: !d.rarely(), Bridges: !d.rarely(), BridgeHelper: !d.rarely(), DiskFiles: !d.rarely(), Shares: !d.rarely(),
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor(1 + d.upTo(1)), Capabilities: []logv1.Capability{logv1.Capability(1 + d.upTo(1))}}},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor(1 + d.upTo(1)), Capabilities: []logv1.Capability{logv1.Capability(1 + d.upTo(1))}}},
 	}
 	if d.rarely() {
 		h.Facts.DiskShortage = &logv1.DiskShortage{}

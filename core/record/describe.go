@@ -233,7 +233,7 @@ func DescribeSettling(m *logv1.Meta) string {
 
 // DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
 func DescribeMemory(vm *logv1.VM) string {
-	st, want := vm.GetStatus(), vm.GetSpec().GetMemoryMib()
+	st, want := vm.GetStatus(), vm.GetSpec().MemoryMiB()
 	boot, has := st.GetBootedMemoryMib(), st.GetMemoryMib()
 	if boot == 0 || boot == want && has == want {
 		return ""

@@ -5,10 +5,11 @@ import (
 
 	"github.com/blixard/blixard/core/schedule"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // NeededDevices returns the number of devices per kind that a spec requests.
-func NeededDevices(spec *logv1.VMSpec) (list []schedule.Devices) {
+func NeededDevices(spec *blixardv1.VMSpec) (list []schedule.Devices) {
 	for _, d := range spec.GetDevices() {
 		list = append(list, schedule.Devices{Kind: d.Kind, Count: int(max(1, d.GetCount()))})
 	}

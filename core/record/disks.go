@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -38,7 +39,7 @@ func AwaitUnreportedDisks(vm, old *logv1.VM) {
 // earlier one.
 func HoldsData(vm *logv1.VM) bool {
 	if mutant.On("OnlyImagesKeepData") {
-		return len(vm.Spec.GetImage().GetDisks()) > 0
+		return len(vm.Spec.GetBoot().GetDisks()) > 0
 	}
 	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, DiskHasContent)
 }
@@ -46,10 +47,10 @@ func HoldsData(vm *logv1.VM) bool {
 // WaitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
 // set, a VM stays if it holds data that no other host has.
 func WaitsForHost(vm *logv1.VM) bool {
-	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
-		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if how := vm.Spec.GetOnHostLoss(); how != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
+		return how == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
-	if mutant.On("WritableLayerDoesNotWait") && vm.Spec.GetImage().GetProgram() != nil && len(vm.Volumes) == 0 {
+	if mutant.On("WritableLayerDoesNotWait") && vm.Spec.GetBoot().GetProgram() != nil && len(vm.Volumes) == 0 {
 		return false
 	}
 	return HoldsData(vm) && len(vm.CopyNodes) == 0
@@ -227,7 +228,7 @@ func OfflineMoveAdvice(vm *logv1.VM) string {
 	switch why, _ := WhyDisksStay(vm); {
 	case !StaysWithData(vm), DisksMoveOffline(vm) && why == "":
 		return text.MoveOffline.With(vm.Name)
-	case vm.Spec.GetImage() != nil:
+	case vm.Spec.GetBoot() != nil:
 		return text.CopyByBackup.With(vm.Name)
 	}
 	return text.CreateElsewhereAndCopy.With()
@@ -247,5 +248,5 @@ func DiskReplacedBy(vm *logv1.VM, r *logv1.VolumeReport) *logv1.VMDisk {
 	if vmspec.OwnMount(vm.Spec, disk) != nil {
 		return nil
 	}
-	return FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, &logv1.VolumeMount{Disk: disk}))
+	return FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, &blixardv1.VolumeMount{Disk: disk}))
 }

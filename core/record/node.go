@@ -1,9 +1,12 @@
 package record
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
 
 // HypervisorFact returns a host's facts about a hypervisor, or nil.
-func HypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
+func HypervisorFact(n *logv1.Node, kind blixardv1.Hypervisor) *logv1.HypervisorFact {
 	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
 		if f.Hypervisor == kind {
 			return f

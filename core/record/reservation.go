@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -61,14 +62,14 @@ func TrimReservation(vm *logv1.VM) {
 
 // KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The writable layer of a container
 // can't grow then, and the host's VMs share its image. A nearly full host takes no VMs, whatever is reserved.
-func KeptDiskMiB(spec *logv1.VMSpec, mib uint64) (kept uint64) {
-	image := spec.GetImage()
+func KeptDiskMiB(spec *blixardv1.VMSpec, mib uint64) (kept uint64) {
+	image := spec.GetBoot()
 	if image.GetProgram() == nil {
 		return mib
 	}
 	for _, d := range image.Disks {
 		if d.Name != bootspec.WritableLayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
-			kept += d.SizeMib
+			kept += d.SizeMiB()
 		}
 	}
 	return kept

@@ -1,6 +1,9 @@
 package record
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
 
 // ShortenVM returns a VM in the form that is encoded. If both specs have the same source, only the written one keeps it.
 func ShortenVM(vm *logv1.VM) *logv1.VM {
@@ -16,13 +19,13 @@ func ShortenVM(vm *logv1.VM) *logv1.VM {
 func hasSourceTwice(vm *logv1.VM) bool {
 	a, b := vm.GetWrittenSpec(), vm.GetSpec()
 	switch a.GetSource().(type) {
-	case *logv1.VMSpec_Image:
-		return logv1.Equal(a.GetImage(), b.GetImage())
-	case *logv1.VMSpec_Process:
+	case *blixardv1.VMSpec_Boot:
+		return logv1.Equal(a.GetBoot(), b.GetBoot())
+	case *blixardv1.VMSpec_Process:
 		return logv1.Equal(a.GetProcess(), b.GetProcess())
-	case *logv1.VMSpec_Nixos:
+	case *blixardv1.VMSpec_Nixos:
 		return logv1.Equal(a.GetNixos(), b.GetNixos())
-	case *logv1.VMSpec_Flake:
+	case *blixardv1.VMSpec_Flake:
 		return logv1.Equal(a.GetFlake(), b.GetFlake())
 	}
 	return false // a container image is resolved

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -26,7 +27,7 @@ func NeedsHost(vm *logv1.VM) bool {
 }
 
 // WrittenSpec returns a VM's spec as its user wrote it, without defaults.
-func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
+func WrittenSpec(vm *logv1.VM) *blixardv1.VMSpec {
 	if vm.GetWrittenSpec() != nil {
 		return vm.WrittenSpec
 	}
@@ -85,8 +86,8 @@ func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 }
 
 // HypervisorOf returns the hypervisor of a placed VM. A Nix runner's hypervisor takes precedence.
-func HypervisorOf(vm *logv1.VM) logv1.Hypervisor {
-	if h := vm.GetRunner().GetHypervisor(); vmspec.NixBuilt(vm.Spec) && h != logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+func HypervisorOf(vm *logv1.VM) blixardv1.Hypervisor {
+	if h := vm.GetRunner().GetHypervisor(); vmspec.NixBuilt(vm.Spec) && h != blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		return h
 	}
 	return vm.Placement.GetHypervisor()
@@ -102,9 +103,9 @@ func IsNewer(a, b *logv1.Incarnation) bool {
 }
 
 // SpecArtifacts returns the artifacts that a spec refers to.
-func SpecArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
-	img := spec.GetImage()
-	for _, a := range []*logv1.Artifact{img.GetKernel(), img.GetInitrd()} {
+func SpecArtifacts(spec *blixardv1.VMSpec) (list []*blixardv1.ImageRef) {
+	img := spec.GetBoot()
+	for _, a := range []*blixardv1.ImageRef{img.GetKernel(), img.GetInitrd()} {
 		if a != nil {
 			list = append(list, a)
 		}
@@ -118,7 +119,7 @@ func SpecArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 }
 
 // InputArtifacts returns the artifacts of a spec and the lock file of its pins.
-func InputArtifacts(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
+func InputArtifacts(spec *blixardv1.VMSpec, pins *logv1.Pins) []*blixardv1.ImageRef {
 	list := SpecArtifacts(spec)
 	if pins.GetLock() != nil {
 		list = append(list, pins.Lock)
@@ -127,9 +128,9 @@ func InputArtifacts(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
 }
 
 // ImageMounts returns the volumes that a VM has because of its image.
-func ImageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
+func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 	for _, m := range vm.GetSpec().GetVolumes() {
-		if !m.Own && IsImageVolume(vm, m.Volume) {
+		if !vmspec.IsOwnMount(m) && IsImageVolume(vm, m.Volume) {
 			mounts = append(mounts, m)
 		}
 	}
@@ -138,11 +139,11 @@ func ImageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
 
 // IsImageVolume reports whether a volume of a VM's spec is there because of its image.
 func IsImageVolume(vm *logv1.VM, name string) bool {
-	return vm.WrittenSpec.GetContainer() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *logv1.VolumeMount) bool { return m.Volume == name })
+	return vm.WrittenSpec.GetImage() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == name })
 }
 
 // HostPorts returns the host ports that the flake of a spec forwards, sorted.
-func HostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
+func HostPorts(spec *blixardv1.VMSpec) (list []*logv1.HostPort) {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
 		list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
 	}

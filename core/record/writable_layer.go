@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -24,11 +25,11 @@ type ImageChange struct {
 	Meta    *logv1.Meta
 }
 
-func programOf(spec *logv1.VMSpec) *logv1.Program { return spec.GetImage().GetProgram() }
+func programOf(spec *blixardv1.VMSpec) *blixardv1.Program { return spec.GetBoot().GetProgram() }
 
 // ImageOf returns the digest of the container image of a spec, or "".
-func ImageOf(spec *logv1.VMSpec) string {
-	return bootspec.RootOf(spec.GetImage()).GetSource().GetDigest()
+func ImageOf(spec *blixardv1.VMSpec) string {
+	return bootspec.RootOf(spec.GetBoot()).GetSource().GetDigest()
 }
 
 // newNumber returns a number that no writable layer of the VM has had. The VM may have come from another cluster.
@@ -58,7 +59,7 @@ func (c ImageChange) kept() []uint64 {
 }
 
 // Update sets the writable layers of the next spec. Another name of the same image changes nothing.
-func (c ImageChange) Update(next *logv1.VMSpec) {
+func (c ImageChange) Update(next *blixardv1.VMSpec) {
 	switch was, p := programOf(c.Old.Spec), programOf(next); {
 	case was == nil:
 	case ImageOf(next) == ImageOf(c.Old.Spec):
@@ -74,7 +75,7 @@ func (c ImageChange) Update(next *logv1.VMSpec) {
 // Rollback returns an earlier generation with its writable layer, or with a new one if a guest may have deleted that.
 func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	was := programOf(c.Old.Spec)
-	if was == nil || g.WrittenSpec.GetContainer() == nil {
+	if was == nil || g.WrittenSpec.GetImage() == nil {
 		return g
 	}
 	g = logv1.Clone(g)
@@ -91,14 +92,14 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 
 // KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.
 // A volume that a rollback has detached returns with the next image that has its path. volume returns the record with a name.
-func (c ImageChange) KeepVolumes(next *logv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *logv1.VolumeMount) {
+func (c ImageChange) KeepVolumes(next *blixardv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *blixardv1.VolumeMount) {
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
 	for _, m := range ImageMounts(c.Old) {
 		if mutant.On("UpdateDropsImageVolumes") {
 			break
 		}
-		isNamed := slices.ContainsFunc(next.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == m.Volume })
-		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetContainer().Volumes, m.MountPoint)
+		isNamed := slices.ContainsFunc(next.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
+		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, m.MountPoint)
 		if !isNamed && !slices.Contains(detach, m.MountPoint) && !(isWanted && vmspec.AddImageMount(next, m)) {
 			return m
 		}
@@ -116,17 +117,17 @@ func (c ImageChange) KeepVolumes(next *logv1.VMSpec, paths, detach []string, vol
 const diskPrefix = "image-volume-"
 
 // AddImageVolume mounts an unnamed volume unless its path has a mount, and reports whether it did. The disk gets the first free number from n on.
-func AddImageVolume(spec *logv1.VMSpec, name, path string, n int) bool {
-	for slices.ContainsFunc(spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }) {
+func AddImageVolume(spec *blixardv1.VMSpec, name, path string, n int) bool {
+	for slices.ContainsFunc(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Disk == fmt.Sprint(diskPrefix, n) }) {
 		n++
 	}
-	return vmspec.AddImageMount(spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint(diskPrefix, n), MountPoint: path})
+	return vmspec.AddImageMount(spec, &blixardv1.VolumeMount{Volume: name, Disk: fmt.Sprint(diskPrefix, n), MountPoint: path})
 }
 
 // ImageVolumeMiB returns the size of a new volume for a mount of AddVolume, or 0 for another mount.
-func ImageVolumeMiB(spec *logv1.VMSpec, m *logv1.VolumeMount) uint64 {
-	if m.Own || !strings.HasPrefix(m.Disk, diskPrefix) {
+func ImageVolumeMiB(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) uint64 {
+	if vmspec.IsOwnMount(m) || !strings.HasPrefix(m.Disk, diskPrefix) {
 		return 0
 	}
-	return min(vmspec.DefaultSparseMiB, bootspec.WritableLayerMiB(spec.GetImage()))
+	return min(vmspec.DefaultSparseMiB, bootspec.WritableLayerMiB(spec.GetBoot()))
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -240,7 +241,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		}
 	case !l.Quorum:
 		out.Reason = NoQuorum
-	case was.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_WAIT:
+	case was.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		out.Reason = Policy
 	case record.StaysWithData(was) || slices.ContainsFunc(was.Volumes, l.isUnavailable):
 		out.Reason = l.whyNoData(was)
@@ -265,7 +266,7 @@ func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 	switch {
 	case slices.ContainsFunc(vm.CopyNodes, l.remains):
 		return Policy
-	case len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 || len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
+	case len(vm.Disks) > 0 || len(vm.Spec.AttachedShares()) > 0 || len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
 		return OneCopy
 	}
 	return NoInSyncCopy
@@ -279,7 +280,7 @@ func (l *Loss) HasOnlyDirectory(name string) bool {
 
 // lacksImage reports whether only lost nodes have a file that a VM boots from.
 func (l *Loss) lacksImage(vm *logv1.VM) bool {
-	return slices.ContainsFunc(record.InputArtifacts(vm.Spec, vm.Pins), func(a *logv1.Artifact) bool {
+	return slices.ContainsFunc(record.InputArtifacts(vm.Spec, vm.Pins), func(a *blixardv1.ImageRef) bool {
 		return !slices.ContainsFunc(l.before.Artifact(a.Digest).GetNodes(), l.remains)
 	})
 }

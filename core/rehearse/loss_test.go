@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // site builds a cluster. The hosts are n1, n2 and so on, and the first three vote.
@@ -34,7 +35,7 @@ func newSite(t testing.TB, memoryMiB ...uint64) *site {
 		}
 		s.must(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: id, BootId: name, Facts: &logv1.HostFacts{
 			Capacity: &logv1.Resources{Vcpus: 64, MemoryMib: mib, DiskMib: 1 << 20}, HoldsForks: true,
-			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
+			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}},
 			Labels:      map[string]string{"host": name},
 		}}}})
 		network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1}
@@ -47,7 +48,7 @@ func newSite(t testing.TB, memoryMiB ...uint64) *site {
 	return s
 }
 
-var kernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
+var kernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 
 func (s *site) must(cmd *logv1.Command) {
 	s.Helper()
@@ -57,13 +58,13 @@ func (s *site) must(cmd *logv1.Command) {
 	s.state.Changes()
 }
 
-func (s *site) announce(a *logv1.Artifact, node uint64) {
-	s.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: node}}})
+func (s *site) announce(a *blixardv1.ImageRef, node uint64) {
+	s.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: node}}})
 }
 
-func (s *site) create(name string, mib uint64, edits ...func(*logv1.VMSpec)) {
+func (s *site) create(name string, mib uint64, edits ...func(*blixardv1.VMSpec)) {
 	s.Helper()
-	spec := &logv1.VMSpec{Vcpus: 1, MemoryMib: mib, Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: kernel}}}
+	spec := &blixardv1.VMSpec{Vcpus: 1, MemoryBytes: mib * blixardv1.MiB, Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: kernel}}}
 	for _, edit := range edits {
 		edit(spec)
 	}
@@ -97,10 +98,12 @@ func (s *site) wantVMs(l *Loss, want ...VM) {
 	}
 }
 
-func withDisk(spec *logv1.VMSpec) { spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}} }
+func withDisk(spec *blixardv1.VMSpec) {
+	spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
+}
 
-func onLoss(how logv1.OnHostLoss) func(*logv1.VMSpec) {
-	return func(spec *logv1.VMSpec) { spec.OnHostLoss = how }
+func onLoss(how blixardv1.OnHostLoss) func(*blixardv1.VMSpec) {
+	return func(spec *blixardv1.VMSpec) { spec.OnHostLoss = how }
 }
 
 func windowOf(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
@@ -108,16 +111,16 @@ func windowOf(ms uint32) int64 { return record.FenceWindow(record.DefaultSetting
 func TestLossFollowsEachKindOfVM(t *testing.T) {
 	s := newSite(t, 4096, 2048, 1<<16)
 	s.cordon(true, "n1", "n2")
-	fresh := &logv1.Artifact{Digest: strings.Repeat("b", 64), Size: 1}
+	fresh := &blixardv1.ImageRef{Digest: strings.Repeat("b", 64), SizeBytes: 1}
 	s.announce(fresh, s.state.NodeByName("n3").Id)
 	s.create("big", 8192)
-	s.create("cache", 128, withDisk, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
+	s.create("cache", 128, withDisk, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
 	s.create("db", 128, withDisk)
-	s.create("new", 128, func(spec *logv1.VMSpec) { spec.GetImage().Kernel = fresh })
+	s.create("new", 128, func(spec *blixardv1.VMSpec) { spec.GetBoot().Kernel = fresh })
 	s.create("off", 128, withDisk)
 	s.must(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "off"}}})
-	s.create("patient", 128, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_WAIT))
-	s.create("web", 128, func(spec *logv1.VMSpec) { spec.LeaseMs = 60_000 })
+	s.create("patient", 128, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))
+	s.create("web", 128, func(spec *blixardv1.VMSpec) { spec.Lease = blixardv1.Milliseconds(60_000) })
 	s.cordon(false, "n1")
 	hash, window := s.state.Freeze().Hash(), windowOf(60_000)
 
@@ -216,12 +219,14 @@ func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
 	s := newSite(t, 4096, 4096, 4096)
 	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{CopyAbsenceMs: 10_000}}}})
 	s.cordon(true, "n2")
-	s.create("db", 128, withDisk, func(spec *logv1.VMSpec) { spec.Copies, spec.GetImage().Disks[0].SizeMib = 2, 1<<19 })
+	s.create("db", 128, withDisk, func(spec *blixardv1.VMSpec) {
+		spec.Copies, spec.GetBoot().Disks[0].SizeBytes = 2, (1<<19)*blixardv1.MiB
+	})
 	s.cordon(true, "n1")
-	s.create("web", 128, withDisk, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_REPLACE), func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 1 << 18 })
+	s.create("web", 128, withDisk, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE), func(spec *blixardv1.VMSpec) { spec.GetBoot().Disks[0].SizeBytes = (1 << 18) * blixardv1.MiB })
 	s.cordon(false, "n2")
 	s.cordon(true, "n3")
-	s.create("mail", 128, withDisk, func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 3 << 17 })
+	s.create("mail", 128, withDisk, func(spec *blixardv1.VMSpec) { spec.GetBoot().Disks[0].SizeBytes = (3 << 17) * blixardv1.MiB })
 	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "n2", RestartsEmpty, "", s.state.LeastWindow(false)})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Rehearsal is a private copy of the state, with the effects of the commands that were tried.
@@ -73,10 +74,10 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 
 // AssumeImages adds the files, the container image and the kernel that a spec requires and the cluster lacks.
 // Try reports what is wrong with the spec, so the answers here are dropped.
-func (r *Rehearsal) AssumeImages(spec *logv1.VMSpec) {
-	announce := func(a *logv1.Artifact) *logv1.Artifact {
+func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
+	announce := func(a *blixardv1.ImageRef) *blixardv1.ImageRef {
 		for n := range r.state.Nodes {
-			r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.GetDigest(), Size: a.GetSize(), NodeId: n.Id}}})
+			r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.GetDigest(), Size: a.GetSizeBytes(), NodeId: n.Id}}})
 			break
 		}
 		return a
@@ -84,20 +85,20 @@ func (r *Rehearsal) AssumeImages(spec *logv1.VMSpec) {
 	for _, a := range record.SpecArtifacts(spec) {
 		announce(a)
 	}
-	c := spec.GetContainer()
+	c := spec.GetImage()
 	if c == nil {
 		return
 	}
 	for _, f := range c.Files {
 		announce(f.Source)
 	}
-	empty := announce(&logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1 << 20})
+	empty := announce(&blixardv1.ImageRef{Digest: strings.Repeat("0", 64), SizeBytes: 1 << 20})
 	if len(r.state.Kernels()) == 0 {
 		kernel := &logv1.GuestKernel{Version: "6.0", Kernel: empty, Initrd: empty}
 		r.apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: kernel}}})
 	}
 	if reference, _ := vmspec.ImageReference("", c.Reference); r.state.Image(reference) == nil {
-		image := announce(&logv1.Artifact{Digest: fmt.Sprintf("%064x", r.state.Revision()), Size: empty.Size})
+		image := announce(&blixardv1.ImageRef{Digest: fmt.Sprintf("%064x", r.state.Revision()), SizeBytes: empty.SizeBytes})
 		r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{
 			Digest: image.Digest, Container: &logv1.ContainerConfig{References: []string{reference}, Command: []string{"/unknown"}}}}})
 	}

@@ -48,7 +48,6 @@ var (
 	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
 	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with an in-sync copy of its disks", "")
 	NoInSyncCopy     = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
-	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
 	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
 

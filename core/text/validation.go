@@ -29,8 +29,10 @@ var (
 		"%[1]s MiB are less than the %[2]s MiB of the source",
 		"use a larger size, or 0 for the size of the source")
 	DisksTooLarge      = define("DisksTooLarge", "the disks have %[1]s MiB in total, more than 64 TiB", "use smaller disks")
+	DurationInvalid    = define("DurationInvalid", "%[1]s is out of range or has a fraction of a millisecond", "use a duration such as 10s")
 	DurationOutOfRange = define("DurationOutOfRange", "%[1]s is out of range", "use %[2]s to %[3]s")
 	Duplicate          = define("Duplicate", "%[1]q occurs more than once", "use each value once")
+	DurationZero       = define("DurationZero", "the duration is 0", "use at least 1ms, or remove the field to get its default")
 	FlakeMissing       = define("FlakeMissing", "the VM has no flake", "add ref, such as github:me/infra, or packed")
 	FlakeRefInvalid    = define("FlakeRefInvalid",
 		"%[1]q is not a flake reference that every host can use",
@@ -75,13 +77,15 @@ var (
 	DNSLabelInvalid = define("DNSLabelInvalid",
 		"%[1]q is not a valid name",
 		"use 1 to 63 lower-case letters, digits and '-', with a letter or digit at both ends")
-	NetworkKindMissing = define("NetworkKindMissing", "the network is neither a tap nor a user network", "write tap: {} or user: {}")
-	NetworksNeedImage  = define("NetworksNeedImage", "only VMs with image, boot or nixos can have interfaces", "remove them")
-	NetworksOfProcess  = define("NetworksOfProcess",
+	NetworksNeedImage = define("NetworksNeedImage", "only VMs with image, boot or nixos can have interfaces", "remove them")
+	NetworksOfProcess = define("NetworksOfProcess",
 		"a program uses the network of its host",
 		"remove the interfaces; the program can open ports on its host itself")
+	NixosInterfaceHasOnlyMAC = define("NixosInterfaceHasOnlyMAC",
+		"a tap or user interface of a NixOS VM has only a mac", "remove the other fields, or use a network")
 	NotUTF8     = define("NotUTF8", "the text is not valid UTF-8", "use UTF-8")
 	NULByte     = define("NULByte", "the text contains a NUL byte", "remove it")
+	NotWholeMiB = define("NotWholeMiB", "%[1]s bytes are not a multiple of 1 MiB", "use %[2]s MiB")
 	OutOfRange  = define("OutOfRange", "%[1]s is out of range", "use %[2]s to %[3]s")
 	PathInvalid = define("PathInvalid",
 		"%[1]q is not a plain absolute path",
@@ -121,6 +125,7 @@ var (
 	ReferenceInvalid = define("ReferenceInvalid",
 		"%[1]q is not a valid name of a container image",
 		"use a name such as nginx:1.29 or ghcr.io/me/app:latest")
+	RootDiskInvalid   = define("RootDiskInvalid", "the disk that is mounted at / has a path or is read-only", "remove path and read_only")
 	RootImageReserved = define("RootImageReserved", "root.img is the image of the root volume", "use another name")
 	SecondRootVolume  = define("SecondRootVolume", "a VM can have only one root disk", "use other mount points for the others")
 	SecondUserNetwork = define("SecondUserNetwork", "a VM can have only one user network", "remove one")
@@ -132,19 +137,21 @@ var (
 	SourceMissing   = define("SourceMissing", "the VM has nothing to boot", "add a container image, a kernel, a NixOS system, a flake or a process")
 	SpecMissing     = define("SpecMissing", "the VM has no spec", "add a container image, a kernel, a NixOS system, a flake or a process")
 	TagInvalid      = define("TagInvalid", "%[1]q is not a valid tag", "use 1 to 36 characters A-Z a-z 0-9 _ -, not beginning with '-'")
+	TapNeedsNixos   = define("TapNeedsNixos", "only NixOS VMs have interfaces of the host", "use a network")
 	TextTooLong     = define("TextTooLong", "%[1]s bytes are too long", "use at most %[2]s")
 	TooMany         = define("TooMany", "%[1]s are too many", "use at most %[2]s")
 	TooManyDevices  = define("TooManyDevices",
 		"the VM has %[1]s disks, volumes, networks and shares, more than QEMU's microvm machine supports",
 		"use at most %[2]s, or machine: q35")
-	TooManyVCPUs        = define("TooManyVCPUs", "%[1]s supports at most %[2]s vCPUs, not %[3]s", "use fewer, or another hypervisor")
-	Unknown             = define("Unknown", "%[1]s is not a known value", "use %[2]s")
+	TooManyVCPUs          = define("TooManyVCPUs", "%[1]s supports at most %[2]s vCPUs, not %[3]s", "use fewer, or another hypervisor")
+	Unknown               = define("Unknown", "%[1]s is not a known value", "use %[2]s")
+	UserNetworkNeedsNixos = define("UserNetworkNeedsNixos",
+		"only NixOS VMs have a user network", "remove user: the interface is then on the network default")
 	VariableNameInvalid = define("VariableNameInvalid", "%[1]q is not a name of a variable", "use a name without '='")
 	VolumeImageInvalid  = define("VolumeImageInvalid",
 		"%[1]q is not a valid name of a volume's image",
 		"use a name like db.img in the VM's directory, or an absolute path")
-	VolumeKindMissing = define("VolumeKindMissing", "the volume is neither root nor data", "add a path or the mount point /")
-	VolumeMountPoint  = define("VolumeMountPoint",
+	VolumeMountPoint = define("VolumeMountPoint",
 		"only VMs with a container image mount their volumes by themselves",
 		"remove the mount point, and mount the disk in the guest")
 	VolumeNoCopy      = define("VolumeNoCopy", "only a volume with a mount point gets the files of an image", "remove no_copy, or add a mount point")

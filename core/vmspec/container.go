@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -82,7 +83,7 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 		return invalidField(field+".volumes", text.TooMany, n, maxLabels)
 	}
 	if h := c.GetHealth(); h != nil {
-		if err := checkCommandCheck(field+".health", h); err != nil {
+		if err := cmp.Or(checkHealthUnits(field+".health", h), checkCommandCheck(field+".health", h)); err != nil {
 			return err
 		}
 	}
@@ -92,9 +93,9 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 // WithImage returns a copy of spec with its container replaced by a bootable image. The image
 // consists of kernel, root, a writable layer, and the program from config and spec. Apply stores the
 // result, so a VM keeps these files when its tag moves to another image.
-func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.ContainerConfig, kernel *logv1.GuestKernel) *logv1.VMSpec {
-	c := spec.GetContainer()
-	p := &logv1.Program{
+func WithImage(spec *blixardv1.VMSpec, root *blixardv1.ImageRef, config *logv1.ContainerConfig, kernel *logv1.GuestKernel) *blixardv1.VMSpec {
+	c := spec.GetImage()
+	p := &blixardv1.Program{
 		Argv: slices.Concat(config.GetEntrypoint(), config.GetCommand()), Env: map[string]string{},
 		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: cmp.Or(c.GetStopSignal(), config.GetStopSignal()),
 		Terminal: c.GetTerminal(), KeepInput: c.GetKeepInput(), Guest: c.GetGuest(), Image: c.GetReference(),
@@ -113,33 +114,34 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	if c.GetUser() != "" {
 		p.User = c.User
 	}
-	size := c.GetSizeMib()
+	size := c.SizeMiB()
 	if size == 0 {
 		size = DefaultSparseMiB
 	}
 	out := logv1.Shallow(spec)
-	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
+	out.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
-		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.WritableLayerDisk, SizeMib: size}},
+		Disks: []*blixardv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.WritableLayerDisk, SizeBytes: size * blixardv1.MiB}},
 	}}
-	addFiles(out.GetImage(), c.GetFiles())
+	addFiles(out.GetBoot(), c.GetFiles())
 	if modules := kernel.GetModules(); modules != nil {
-		out.GetImage().Disks = append(out.GetImage().Disks, &logv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
+		out.GetBoot().Disks = append(out.GetBoot().Disks, &blixardv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
 	}
-	out.MemoryMib, out.Health = guestMemoryMiB(spec), inheritHealth(spec.Health, config.GetHealth())
+	out.MemoryBytes = guestMemoryMiB(spec) * blixardv1.MiB
+	out.Health = inheritHealth(spec.Health, config.GetHealth())
 	return out
 }
 
 // withPlaceholderImage returns a spec with a placeholder for its container image. The rest of the spec
 // can then be checked without the cluster.
-func withPlaceholderImage(s *logv1.VMSpec) *logv1.VMSpec {
-	any := &logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1}
+func withPlaceholderImage(s *blixardv1.VMSpec) *blixardv1.VMSpec {
+	any := &blixardv1.ImageRef{Digest: strings.Repeat("0", 64), SizeBytes: 1}
 	config := &logv1.ContainerConfig{Command: []string{"program"}, Health: CommandCheck("check")}
 	return WithImage(s, any, config, &logv1.GuestKernel{Kernel: any, Initrd: any})
 }
 
-func checkContainer(c *logv1.ContainerImage) *logv1.Error {
-	const field = "spec.container"
+func checkContainer(c *blixardv1.ContainerImage) *logv1.Error {
+	const field = "spec.image"
 	if d, ok := strings.CutPrefix(c.GetReference(), "sha256:"); ok {
 		if err := ValidateDigest(field+".reference", d); err != nil {
 			return err
@@ -147,8 +149,8 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 	} else if _, err := ImageReference(field+".reference", c.GetReference()); err != nil {
 		return err
 	}
-	if n := c.GetSizeMib(); n != 0 && (n < minWritableLayerMiB || n > maxDiskMiB/2) {
-		return invalidField(field+".size_mib", text.SizeOutOfRange, n, minWritableLayerMiB, maxDiskMiB/2)
+	if n := c.SizeMiB(); n != 0 && (n < minWritableLayerMiB || n > maxDiskMiB/2) {
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, n, minWritableLayerMiB, maxDiskMiB/2)
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
@@ -166,14 +168,14 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 }
 
 // checkProgram checks the program that the guest agent starts.
-func checkProgram(i *logv1.Image) *logv1.Error {
-	const field = "spec.image.program"
+func checkProgram(i *blixardv1.BootImage) *logv1.Error {
+	const field = "spec.boot.program"
 	p := i.GetProgram()
 	if p == nil {
 		return nil
 	}
 	if i.GetInitrd() == nil {
-		return invalidField("spec.image.initrd", text.ProgramNeedsAgent)
+		return invalidField("spec.boot.initrd", text.ProgramNeedsAgent)
 	}
 	if len(p.GetArgv()) == 0 {
 		return invalidField(field+".argv", text.ProgramMissing)
@@ -236,12 +238,14 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 
 // checkProgramDisks checks that a VM with a program has its image and its writable layer. After the restore of
 // a backup, the writable layer is a volume.
-func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
-	const field = "spec.image.disks"
-	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == bootspec.WritableLayerDisk && !m.GetReadOnly() }
+func checkProgramDisks(s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.boot.disks"
+	isLayer := func(m *blixardv1.VolumeMount) bool {
+		return DiskOf(m) == bootspec.WritableLayerDisk && !m.GetReadOnly()
+	}
 	switch {
-	case s.GetImage().GetProgram() == nil:
-	case !bootspec.RootOf(s.GetImage()).GetReadOnly():
+	case s.GetBoot().GetProgram() == nil:
+	case !bootspec.RootOf(s.GetBoot()).GetReadOnly():
 		return invalidField(field, text.ProgramNeedsDisk, bootspec.RootDisk)
 	case !slices.Contains(OwnDisks(s), bootspec.WritableLayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
 		return invalidField(field, text.ProgramNeedsDisk, bootspec.WritableLayerDisk)
@@ -250,8 +254,8 @@ func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
 }
 
 // checkGuestMounts checks where the agent of a guest mounts volumes and shares.
-func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
-	program, seen := s.GetImage().GetProgram() != nil, map[string]bool{}
+func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
+	program, seen := s.GetBoot().GetProgram() != nil, map[string]bool{}
 	check := func(at, path string) *logv1.Error {
 		if path == "" {
 			return nil
@@ -270,7 +274,7 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 	}
-	for i, sh := range s.GetShares() {
+	for i, sh := range s.AttachedShares() {
 		at := fmt.Sprintf("spec.shares[%d]", i)
 		if sh.GetMountPoint() != "" && !program {
 			return invalidField(at+".mount_point", text.ShareMountPoint, sh.GetTag(), sh.GetMountPoint())
@@ -279,7 +283,7 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 	}
-	return checkTmpfsPoints("spec.image.program.guest", s.GetImage().GetProgram().GetGuest(), s)
+	return checkTmpfsPoints("spec.boot.program.guest", s.GetBoot().GetProgram().GetGuest(), s)
 }
 
 // ValidateKernel checks a kernel for VMs with container images.
@@ -287,14 +291,14 @@ func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	if v := k.GetVersion(); v == "" || len(v) > maxLabel || !consistsOf(v, func(r rune) bool { return labelRune(r) || r == '+' || r == '~' }) {
 		return invalidField("kernel.version", text.WordInvalid, v)
 	}
-	if err := ValidateArtifact("kernel.kernel", k.GetKernel().GetDigest(), k.GetKernel().GetSize()); err != nil {
+	if err := ValidateArtifact("kernel.kernel", k.GetKernel().GetDigest(), k.GetKernel().GetSizeBytes()); err != nil {
 		return err
 	}
-	if err := ValidateArtifact("kernel.initrd", k.GetInitrd().GetDigest(), k.GetInitrd().GetSize()); err != nil {
+	if err := ValidateArtifact("kernel.initrd", k.GetInitrd().GetDigest(), k.GetInitrd().GetSizeBytes()); err != nil {
 		return err
 	}
 	if m := k.GetModules(); m != nil {
-		if err := ValidateArtifact("kernel.modules", m.GetDigest(), m.GetSize()); err != nil {
+		if err := ValidateArtifact("kernel.modules", m.GetDigest(), m.GetSizeBytes()); err != nil {
 			return err
 		}
 	}
@@ -318,16 +322,16 @@ func VolumePaths(c *logv1.ContainerConfig, others ...string) (paths []string) {
 
 // AddImageMount adds a volume of the image to a spec, and reports whether it did. The mounts of the
 // user take precedence. A VM with a volume is never replaced.
-func AddImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
-	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
-		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
-		slices.Contains(spec.GetImage().GetProgram().GetFilePaths(), m.MountPoint) ||
-		bootspec.HasTmpfs(spec.GetImage().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
+func AddImageMount(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) bool {
+	if slices.ContainsFunc(spec.Volumes, func(o *blixardv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
+		slices.ContainsFunc(spec.AttachedShares(), func(o *blixardv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
+		slices.Contains(spec.GetBoot().GetProgram().GetFilePaths(), m.MountPoint) ||
+		bootspec.HasTmpfs(spec.GetBoot().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
 		return false
 	}
 	spec.Volumes = append(slices.Clip(spec.Volumes), m)
-	if spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	return true
 }

@@ -6,12 +6,13 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
 	rootDisk          = `disks {name: "root" read_only: true source ` + file + `} `
-	writableLayerDisk = `disks {name: "writable-layer" size_mib: 64} `
+	writableLayerDisk = `disks {name: "writable-layer" size_bytes: 64MiB} `
 	agent             = kernel + "initrd " + file
 )
 
@@ -30,7 +31,7 @@ func TestImageReferenceIsCanonical(t *testing.T) {
 			wantEqual(t, err, nil)
 		}
 	}
-	f := vmForm(t, ".container.reference", "container {reference: %q}")
+	f := vmForm(t, ".image.reference", "image {reference: %q}")
 	f.wantSyntax(text.ReferenceInvalid, `[A-Za-z0-9]([\w./:@-]*[\w.-])?`, 255, "web:1")
 	f.wantInvalid(text.ReferenceInvalid, "/", "a/../b", "a//b", "docker.io/", textOfSize(249))
 	f.wantValid("sha256:" + digest)
@@ -57,9 +58,9 @@ func TestContainerConfigHasLimits(t *testing.T) {
 
 func TestContainerAndProgramHaveSameLimits(t *testing.T) {
 	for list, f := range map[string]form{
-		"entrypoint": vmForm(t, ".container", `container {reference: "web" %s}`),
-		"args":       vmForm(t, ".container", `container {reference: "web" %s}`),
-		"argv":       vmForm(t, ".image.program", "image {"+agent+rootDisk+writableLayerDisk+"program {%s}}"),
+		"entrypoint": vmForm(t, ".image", `image {reference: "web" %s}`),
+		"args":       vmForm(t, ".image", `image {reference: "web" %s}`),
+		"argv":       vmForm(t, ".boot.program", "boot {"+agent+rootDisk+writableLayerDisk+"program {%s}}"),
 	} {
 		f.wantAtMost(256, list+`: "a"`)
 		f.wantError(list+`: "\0"`, text.NULByte)
@@ -72,15 +73,15 @@ func TestContainerAndProgramHaveSameLimits(t *testing.T) {
 }
 
 func TestContainerSettingsHaveLimits(t *testing.T) {
-	f := vmForm(t, ".container", `container {reference: "web" %s}`)
-	f.subForm(".size_mib", "size_mib: %d").wantRange(text.SizeOutOfRange, 16, mibIn64TiB/2)
+	f := vmForm(t, ".image", `image {reference: "web" %s}`)
+	f.subForm(".size_bytes", "size_bytes: %dMiB").wantRange(text.SizeOutOfRange, 16, mibIn64TiB/2)
 	f.subForm(".working_dir", "working_dir: %q").wantSyntax(text.PathInvalid, `(/[^\x00\x{FFFD}]*)?`, 1024, "/srv")
 	f.subForm(".user", "user: %q").wantSyntax(text.WordInvalid, `[!-.0-~]*`, 255, "www:33")
 }
 
 func TestProgramNeedsAgentRootAndWritableLayer(t *testing.T) {
 	const program = `program {argv: "sh"} `
-	f := vmForm(t, ".image", "image {%s}")
+	f := vmForm(t, ".boot", "boot {%s}")
 	f.atField(".initrd").wantError(kernel+program, text.ProgramNeedsAgent)
 	f.atField(".program.argv").wantError(agent+"program {}", text.ProgramMissing)
 	f.subForm(".program.stop_signal", agent+rootDisk+writableLayerDisk+`program {argv: "sh" stop_signal: %q}`).
@@ -88,7 +89,7 @@ func TestProgramNeedsAgentRootAndWritableLayer(t *testing.T) {
 	for _, root := range []string{"", `disks {name: "root" source ` + file + "}"} {
 		f.atField(".disks").wantError(agent+program+writableLayerDisk+root, text.ProgramNeedsDisk, "root")
 	}
-	f = vmForm(t, ".image.disks", "image {"+agent+program+rootDisk+"} volumes {%s}")
+	f = vmForm(t, ".boot.disks", "boot {"+agent+program+rootDisk+"} volumes {%s}")
 	f.wantValid(`volume: "restored" disk: "writable-layer"`)
 	f.wantError(`volume: "data"`, text.ProgramNeedsDisk, "writable-layer")
 	f.wantError(`volume: "writable-layer" read_only: true`, text.ProgramNeedsDisk, "writable-layer")
@@ -105,31 +106,31 @@ func TestSpecOverridesConfigOfImage(t *testing.T) {
 	const overrides = ` working_dir: "/tmp" user: "me" env {key: "A" value: "spec"} env {key: "C"} `
 	const always = ` stop_signal: "SIGQUIT" env {key: "B"} `
 	config := parseText[*logv1.ContainerConfig](t, `entrypoint: "init" command: "serve"`+defaults+always)
-	guest := parseText[*logv1.GuestKernel](t, "kernel {size: 2} initrd {size: 3}")
+	guest := parseText[*logv1.GuestKernel](t, "kernel {size_bytes: 2} initrd {size_bytes: 3}")
 	for _, c := range []struct {
 		container, program string
 		layerMiB           int
 	}{
 		{`terminal: true`, `argv: ["init", "serve"] terminal: true` + defaults, 20480},
 		{`args: "check"`, `argv: ["init", "check"]` + defaults, 20480},
-		{`entrypoint: "sh" size_mib: 64`, `argv: "sh"` + defaults, 64},
+		{`entrypoint: "sh" size_bytes: 64MiB`, `argv: "sh"` + defaults, 64},
 		{`entrypoint: "sh" args: "-l"` + overrides, `argv: ["sh", "-l"]` + overrides, 20480},
 	} {
-		spec := parseSpec(t, "vcpus: 7 container {"+c.container+"}")
-		wantEqual(t, WithImage(spec, &logv1.Artifact{Size: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 memory_mib: 652 image {
-			kernel {size: 2} initrd {size: 3} program {%s}
-			disks {name: "root" source {size: 4} read_only: true} disks {name: "writable-layer" size_mib: %d}}`, c.program+always, c.layerMiB)))
-		wantEqual(t, spec.GetImage(), nil)
+		spec := parseSpec(t, "vcpus: 7 image {"+c.container+"}")
+		wantEqual(t, WithImage(spec, &blixardv1.ImageRef{SizeBytes: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 memory_bytes: 652MiB boot {
+			kernel {size_bytes: 2} initrd {size_bytes: 3} program {%s}
+			disks {name: "root" source {size_bytes: 4} read_only: true} disks {name: "writable-layer" size_bytes: %dMiB}}`, c.program+always, c.layerMiB)))
+		wantEqual(t, spec.GetBoot(), nil)
 	}
 }
 
 func TestOnlyProgramHasRootAndWritableLayer(t *testing.T) {
-	const disks = `disks {name: "seed" source {}} disks {name: "data" size_mib: 5}` + rootDisk + writableLayerDisk
-	i := parseText[*logv1.Image](t, "program {}"+disks)
+	const disks = `disks {name: "seed" source {}} disks {name: "data" size_bytes: 5MiB}` + rootDisk + writableLayerDisk
+	i := parseText[*blixardv1.BootImage](t, "program {}"+disks)
 	wantEqual(t, bootspec.RootOf(i), i.Disks[2])
 	wantEqual(t, bootspec.WritableLayerMiB(i), 64)
-	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "writable-layer" size_mib: 64 source {}}`} {
-		i := parseText[*logv1.Image](t, other)
+	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "writable-layer" size_bytes: 64MiB source {}}`} {
+		i := parseText[*blixardv1.BootImage](t, other)
 		wantEqual(t, bootspec.RootOf(i), nil)
 		wantEqual(t, bootspec.WritableLayerMiB(i), 0)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -17,14 +18,14 @@ const (
 )
 
 // checkDevices checks a spec's requests for PCI devices.
-func checkDevices(s *logv1.VMSpec) *logv1.Error {
+func checkDevices(s *blixardv1.VMSpec) *logv1.Error {
 	list := s.GetDevices()
 	if len(list) == 0 {
 		return nil
 	}
 	const field = "spec.devices"
 	switch {
-	case s.GetImage() == nil:
+	case s.GetBoot() == nil:
 		return invalidField(field, text.DevicesNeedImage)
 	case len(list) > maxDeviceKinds:
 		return invalidField(field, text.TooMany, len(list), maxDeviceKinds)
@@ -38,7 +39,7 @@ func checkDevices(s *logv1.VMSpec) *logv1.Error {
 		if n := d.GetCount(); n > maxDeviceCount {
 			return invalidField(at+".count", text.TooMany, n, maxDeviceCount)
 		}
-		if slices.ContainsFunc(list[:i], func(o *logv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
+		if slices.ContainsFunc(list[:i], func(o *blixardv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
 			return invalidField(at+".kind", text.Duplicate, d.GetKind())
 		}
 	}

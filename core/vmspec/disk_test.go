@@ -10,13 +10,13 @@ func TestVMWithDataWaitsForHostByDefault(t *testing.T) {
 		ownDisks  []string
 		keepsData bool
 	}{
-		{`image {disks {name: "a" read_only: true}} shares {read_only: true}`, nil, false},
-		{`image {disks {name: "b"} disks {name: "a"}}`, []string{"b", "a"}, true},
+		{`boot {disks {name: "a" read_only: true}} shares {read_only: true}`, nil, false},
+		{`boot {disks {name: "b"} disks {name: "a"}}`, []string{"b", "a"}, true},
 		{image + `volumes {read_only: true}`, nil, true},
 		{image + `shares {}`, nil, true},
-		{`nixos {volumes {data {path: "/a" read_only: true}} shares {read_only: true}}`, nil, false},
-		{`nixos {volumes {data {path: "db.img"}} volumes {root {}}}`, []string{"db.img", "root.img"}, true},
-		{`nixos {shares {}}`, nil, true},
+		{`nixos {disks {path: "/a" read_only: true}} shares {read_only: true}`, nil, false},
+		{`nixos {disks {path: "db.img"} disks {mount_point: '/'}}`, []string{"db.img", "root.img"}, true},
+		{`nixos {} shares {}`, nil, true},
 		{flake, []string{Directory}, true},
 		{process, []string{Directory}, true},
 	} {

@@ -6,23 +6,24 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const maxFiles = 8
 
 // addFiles gives an image with a program a read-only disk for each of the mounted files.
-func addFiles(image *logv1.Image, files []*logv1.MountedFiles) {
+func addFiles(image *blixardv1.BootImage, files []*blixardv1.MountedFiles) {
 	for i, f := range files {
-		image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.FilesDisk(i), Source: f.GetSource(), ReadOnly: true})
+		image.Disks = append(image.Disks, &blixardv1.Disk{Name: bootspec.FilesDisk(i), Source: f.GetSource(), ReadOnly: true})
 		image.Program.FilePaths = append(image.Program.FilePaths, f.GetMountPoint())
 	}
 }
 
 // checkFiles checks the mount points of files. A writable volume may have the same one, and is then filled with the files.
-func checkFiles(s *logv1.VMSpec) *logv1.Error {
-	const field = "spec.container.files"
-	paths := s.GetImage().GetProgram().GetFilePaths()
+func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.image.files"
+	paths := s.GetBoot().GetProgram().GetFilePaths()
 	if len(paths) == 0 {
 		return nil
 	}
@@ -33,15 +34,15 @@ func checkFiles(s *logv1.VMSpec) *logv1.Error {
 	for _, v := range s.Volumes {
 		seen[v.GetMountPoint()] = v.GetReadOnly()
 	}
-	for _, sh := range s.Shares {
+	for _, sh := range s.AttachedShares() {
 		seen[sh.GetMountPoint()] = true
 	}
 	for i, path := range paths {
 		name := bootspec.FilesDisk(i)
-		if !slices.ContainsFunc(s.GetImage().Disks, func(d *logv1.Disk) bool { return d.GetName() == name && d.Source != nil }) {
+		if !slices.ContainsFunc(s.GetBoot().Disks, func(d *blixardv1.Disk) bool { return d.GetName() == name && d.Source != nil }) {
 			return invalidField(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
 		}
-		seen[path] = seen[path] || bootspec.HasTmpfs(s.GetImage().Program.GetGuest().GetTmpfs(), path)
+		seen[path] = seen[path] || bootspec.HasTmpfs(s.GetBoot().Program.GetGuest().GetTmpfs(), path)
 		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, seen); err != nil {
 			return err
 		}

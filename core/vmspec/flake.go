@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -16,24 +17,24 @@ import (
 const maxConfigItems = 256
 
 // checkMicrovmConfig checks the values of a flake, and that the spec has no others.
-func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
+func checkMicrovmConfig(s *blixardv1.VMSpec) *logv1.Error {
 	c := s.GetFlake().GetConfig()
 	const field = "spec.flake.config."
 	switch {
 	case c == nil:
 		return nil
-	case c.Hypervisor < logv1.Hypervisor_HYPERVISOR_QEMU || c.Hypervisor > logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case c.Hypervisor < blixardv1.Hypervisor_HYPERVISOR_QEMU || c.Hypervisor > blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return invalidField(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
 	case c.Vcpus < 1 || c.Vcpus > maxVCPUs:
 		return invalidField(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
-	case c.MemoryMib < minMemoryMiB || c.MemoryMib > maxMemoryMiB:
-		return invalidField(field+"memory_mib", text.SizeOutOfRange, c.MemoryMib, minMemoryMiB, maxMemoryMiB)
-	case c.DiskMib > maxDiskMiB:
-		return invalidField(field+"disk_mib", text.DisksTooLarge, c.DiskMib)
+	case c.MemoryMiB() < minMemoryMiB || c.MemoryMiB() > maxMemoryMiB:
+		return invalidField(field+"memory_bytes", text.SizeOutOfRange, c.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
+	case c.DiskMiB() > maxDiskMiB:
+		return invalidField(field+"disk_bytes", text.DisksTooLarge, c.DiskMiB())
 	case cmp.Or(s.Vcpus, c.Vcpus) != c.Vcpus:
 		return invalidField("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
-	case cmp.Or(s.MemoryMib, c.MemoryMib) != c.MemoryMib:
-		return invalidField("spec.memory_mib", text.FlakeDecides, "microvm.mem", c.MemoryMib, s.MemoryMib)
+	case cmp.Or(s.MemoryMiB(), c.MemoryMiB()) != c.MemoryMiB():
+		return invalidField("spec.memory_bytes", text.FlakeDecides, "microvm.mem", c.MemoryMiB(), s.MemoryMiB())
 	case cmp.Or(s.Hypervisor, c.Hypervisor) != c.Hypervisor:
 		return invalidField("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
 	}
@@ -66,7 +67,7 @@ func checkItems(field string, list []string, refusal *text.Template, valid func(
 	return nil
 }
 
-func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
+func checkConfigPorts(field string, ports []*blixardv1.PortForward) *logv1.Error {
 	if len(ports) > maxConfigItems {
 		return invalidField(field, text.TooMany, len(ports), maxConfigItems)
 	}
@@ -74,7 +75,7 @@ func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
 		if p.HostPort < 1 || p.HostPort > 65535 {
 			return invalidField(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
 		}
-		if _, known := logv1.Protocol_name[int32(p.Protocol)]; !known {
+		if _, known := blixardv1.Protocol_name[int32(p.Protocol)]; !known {
 			return invalidField(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
 		}
 	}
@@ -82,7 +83,7 @@ func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
 }
 
 // ValidateTakeOver checks that a VM can take over a directory.
-func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
+func ValidateTakeOver(spec *blixardv1.VMSpec, directory string) *logv1.Error {
 	if spec.GetFlake() != nil && spec.Copies > 1 {
 		return invalidField("take_over", text.TakeOverWithCopies)
 	}
@@ -93,10 +94,10 @@ func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
 }
 
 // HostInterfaces returns the names that a NixOS VM chooses for interfaces of its host.
-func HostInterfaces(spec *logv1.VMSpec) []string {
+func HostInterfaces(spec *blixardv1.VMSpec) []string {
 	names := slices.Clone(spec.GetFlake().GetConfig().GetHostInterfaces())
-	for _, n := range spec.GetNixos().GetNetworks() {
-		if id := n.GetTap().GetId(); id != "" {
+	for _, n := range spec.NixosInterfaces() {
+		if id := n.GetTap().GetName(); id != "" {
 			names = append(names, id)
 		}
 	}

@@ -5,24 +5,25 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-const configuredFlake = `flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_mib: 512}} `
+const configuredFlake = `flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_bytes: 512MiB}} `
 
 func TestMicrovmConfigHasLimits(t *testing.T) {
 	f := vmForm(t, ".flake.config", `flake {ref: "github:me/infra" config {%s}}`)
-	kind := f.subForm(".hypervisor", "vcpus: 2 memory_mib: 512 hypervisor: %d")
+	kind := f.subForm(".hypervisor", "vcpus: 2 memory_bytes: 512MiB hypervisor: %d")
 	kind.wantValid(1, 2, 3)
 	for _, n := range []int{0, 4} {
 		kind.wantError(n, text.Unknown, n, "qemu, cloud-hypervisor or firecracker")
 	}
-	f.subForm(".vcpus", qemu+"memory_mib: 512 vcpus: %d").wantPositive(text.OutOfRange, 256)
-	f.subForm(".memory_mib", qemu+"vcpus: 2 memory_mib: %d").wantRange(text.SizeOutOfRange, 32, 16777216)
+	f.subForm(".vcpus", qemu+"memory_bytes: 512MiB vcpus: %d").wantPositive(text.OutOfRange, 256)
+	f.subForm(".memory_bytes", qemu+"vcpus: 2 memory_bytes: %dMiB").wantRange(text.SizeOutOfRange, 32, 16777216)
 
-	f = f.subForm("", qemu+"vcpus: 2 memory_mib: 512 %s")
-	f.wantValid("disk_mib: 67108864")
-	f.subForm(".disk_mib", "disk_mib: %d").wantInvalid(text.DisksTooLarge, mibIn64TiB+1)
+	f = f.subForm("", qemu+"vcpus: 2 memory_bytes: 512MiB %s")
+	f.wantValid("disk_bytes: 67108864MiB")
+	f.subForm(".disk_bytes", "disk_bytes: %dMiB").wantInvalid(text.DisksTooLarge, mibIn64TiB+1)
 	f.atField(".host_paths").wantAtMost(256, `host_paths: "/#"`)
 	f.subForm(".host_paths[1]", `host_paths: ["/a", %q]`).wantSyntax(text.PathInvalid, `/.*`, 1024, "/srv")
 	f.subForm(".host_interfaces[0]", "host_interfaces: %q").wantSyntax(text.InterfaceNameInvalid, `.+`, 15, "tap")
@@ -41,14 +42,14 @@ func TestMicrovmConfigHasLimits(t *testing.T) {
 
 func TestSpecMustNotContradictFlake(t *testing.T) {
 	f := vmForm(t, "", configuredFlake+"%s")
-	f.wantValid("", qemu+"vcpus: 2 memory_mib: 512")
+	f.wantValid("", qemu+"vcpus: 2 memory_bytes: 512MiB")
 	f.atField(".vcpus").wantError("vcpus: 3", text.FlakeDecides, "microvm.vcpu", 2, 3)
-	f.atField(".memory_mib").wantError("memory_mib: 256", text.FlakeDecides, "microvm.mem", 512, 256)
+	f.atField(".memory_bytes").wantError("memory_bytes: 256MiB", text.FlakeDecides, "microvm.mem", 512, 256)
 	f.atField(".hypervisor").wantError(firecracker, text.FlakeDecides, "microvm.hypervisor", "QEMU", "Firecracker")
 }
 
 func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
-	f := newForm(t, "take_over", func(s *logv1.VMSpec) *logv1.Error { return ValidateTakeOver(s, bootspec.MicrovmStateDir+"/web") })
+	f := newForm(t, "take_over", func(s *blixardv1.VMSpec) *logv1.Error { return ValidateTakeOver(s, bootspec.MicrovmStateDir+"/web") })
 	f.wantValid(flake)
 	f.wantError(process, text.TakeOverNeedsFlake)
 	f.wantError(flake+"on_host_loss: ON_HOST_LOSS_REPLACE", text.TakeOverNeedsFlake)
@@ -56,12 +57,12 @@ func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
 }
 
 func TestOnlyReadOnlyStoreCountsAsSharedStore(t *testing.T) {
-	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix/store", ReadOnly: true}), true)
-	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix/store"}), false)
-	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix", ReadOnly: true}), false)
+	wantEqual(t, bootspec.SharesStore(&blixardv1.Share{Source: "/nix/store", ReadOnly: true}), true)
+	wantEqual(t, bootspec.SharesStore(&blixardv1.Share{Source: "/nix/store"}), false)
+	wantEqual(t, bootspec.SharesStore(&blixardv1.Share{Source: "/nix", ReadOnly: true}), false)
 }
 
 func TestHostInterfacesAreChosenNames(t *testing.T) {
 	wantEqual(t, HostInterfaces(parseSpec(t, `flake {config {host_interfaces: ["a", "b"]}}`)), []string{"a", "b"})
-	wantEqual(t, HostInterfaces(parseSpec(t, `nixos {networks: [{tap {bridge: "br0"}}, {user {}}, {tap {id: "c"}}]}`)), []string{"c"})
+	wantEqual(t, HostInterfaces(parseSpec(t, `nixos {} interfaces: [{tap {bridge: "br0"}}, {user {}}, {tap {name: "c"}}]`)), []string{"c"})
 }

@@ -13,19 +13,20 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Parts of specs, in the text format of protobuf.
 const (
 	digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-	file   = `{digest: "` + digest + `" size: 1000} `
+	file   = `{digest: "` + digest + `" size_bytes: 1000} `
 	kernel = `kernel ` + file
 
-	image     = `image {` + kernel + `} `
+	image     = `boot {` + kernel + `} `
 	process   = `process {argv: "/bin/sleep"} `
 	nixos     = `nixos {} `
 	flake     = `flake {ref: "github:me/infra"} `
-	container = `container {reference: "web"} `
+	container = `image {reference: "web"} `
 
 	qemu        = `hypervisor: HYPERVISOR_QEMU `
 	firecracker = `hypervisor: HYPERVISOR_FIRECRACKER `
@@ -36,13 +37,27 @@ const (
 func parseText[M proto.Message](t *testing.T, s string) (m M) {
 	t.Helper()
 	m = m.ProtoReflect().Type().New().Interface().(M)
-	if err := prototext.Unmarshal([]byte(s), m); err != nil {
+	if err := prototext.Unmarshal([]byte(expandUnits(s)), m); err != nil {
 		t.Fatalf("%.300s: %v", s, err)
 	}
 	return m
 }
 
-var parseSpec = parseText[*logv1.VMSpec]
+var withUnit = regexp.MustCompile(`: (\d+)(MiB|ms)\b`)
+
+// expandUnits rewrites values such as 512MiB and 1500ms, which the text format lacks.
+func expandUnits(s string) string {
+	return withUnit.ReplaceAllStringFunc(s, func(value string) string {
+		parts := withUnit.FindStringSubmatch(value)
+		n, _ := strconv.ParseUint(parts[1], 10, 64)
+		if parts[2] == "MiB" {
+			return fmt.Sprint(": ", n<<20)
+		}
+		return fmt.Sprintf(" {seconds: %d nanos: %d}", n/1000, n%1000*1e6)
+	})
+}
+
+var parseSpec = parseText[*blixardv1.VMSpec]
 
 // repeatItem returns n copies of item, with the numbers 1 to n in place of #.
 func repeatItem(n int, item string) string {
@@ -69,7 +84,7 @@ func newForm[M proto.Message](t *testing.T, field string, validate func(M) *logv
 
 // vmForm returns a form for a field below "spec".
 func vmForm(t *testing.T, field, layout string) form {
-	return newForm(t, "spec", func(s *logv1.VMSpec) *logv1.Error { return ValidateVM("web", s) }).subForm(field, layout)
+	return newForm(t, "spec", func(s *blixardv1.VMSpec) *logv1.Error { return ValidateVM("web", s) }).subForm(field, layout)
 }
 
 // subForm appends to the field, and fills the gap with a layout that has a gap itself.
@@ -115,7 +130,12 @@ func (f form) wantInvalid(reason *text.Template, values ...any) {
 // wantRange checks both sides of both limits. Zero is left out, because it often selects a default.
 func (f form) wantRange(reason *text.Template, low, high int64) {
 	f.t.Helper()
-	f.wantValid(low, high)
+	if reason == text.DurationOutOfRange {
+		f.wantValid(max(low, 1), high)
+		f.wantError(0, text.DurationZero)
+	} else {
+		f.wantValid(low, high)
+	}
 	reject := func(n int64) {
 		f.t.Helper()
 		if reason == text.DurationOutOfRange {
@@ -181,11 +201,11 @@ func (f form) wantSyntax(reason *text.Template, pattern string, maxLen int, samp
 func (f form) wantArtifact() {
 	f.t.Helper()
 	f.wantValid(file)
-	f.atField(".digest").wantError(`{digest: "../x" size: 1}`, text.DigestInvalid, "../x")
-	f.atField(".size").wantError(fileOfSize(0), text.ArtifactEmpty)
+	f.atField(".digest").wantError(`{digest: "../x" size_bytes: 1}`, text.DigestInvalid, "../x")
+	f.atField(".size_bytes").wantError(fileOfSize(0), text.ArtifactEmpty)
 }
 
-func fileOfSize(n uint64) string { return fmt.Sprintf(`{digest: %q size: %d} `, digest, n) }
+func fileOfSize(n uint64) string { return fmt.Sprintf(`{digest: %q size_bytes: %d} `, digest, n) }
 
 func wantEqual[T any](t *testing.T, got, want T) {
 	t.Helper()

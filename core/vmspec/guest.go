@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -20,21 +21,21 @@ const (
 
 // guestMemoryMiB returns the memory of a VM whose program gets the memory of a spec. The rest is for the kernel,
 // the agent, and the tables that grow with the memory and the vCPUs.
-func guestMemoryMiB(s *logv1.VMSpec) uint64 {
-	program := cmp.Or(s.GetMemoryMib(), 512)
+func guestMemoryMiB(s *blixardv1.VMSpec) uint64 {
+	program := cmp.Or(s.MemoryMiB(), 512)
 	return program + 96 + min(program, 4096)/32 + program/32 + 2*uint64(max(s.GetVcpus(), 1)-1)
 }
 
 // checkProgramMemory checks the memory of a spec with a container image.
-func checkProgramMemory(s *logv1.VMSpec) *logv1.Error {
+func checkProgramMemory(s *blixardv1.VMSpec) *logv1.Error {
 	const most = maxMemoryMiB / 16 * 15 // leaves enough for the guest
-	if n := s.GetMemoryMib(); n != 0 && (n < minProgramMiB || n > most) {
-		return invalidField("spec.memory_mib", text.SizeOutOfRange, n, minProgramMiB, most)
+	if n := s.MemoryMiB(); n != 0 && (n < minProgramMiB || n > most) {
+		return invalidField("spec.memory_bytes", text.SizeOutOfRange, n, minProgramMiB, most)
 	}
 	return nil
 }
 
-func checkGuestOptions(field string, g *logv1.GuestOptions) *logv1.Error {
+func checkGuestOptions(field string, g *blixardv1.GuestOptions) *logv1.Error {
 	for _, name := range []struct{ field, value string }{{"hostname", g.GetHostname()}, {"domain_name", g.GetDomainName()}} {
 		if name.value != "" && (len(name.value) > maxHostname || !bootspec.IsHostName(name.value)) {
 			return invalidField(field+"."+name.field, text.GuestNameInvalid, name.value)
@@ -75,12 +76,12 @@ func checkGuestOptions(field string, g *logv1.GuestOptions) *logv1.Error {
 }
 
 // checkTmpfsPoints checks that each tmpfs has a mount point of its own.
-func checkTmpfsPoints(field string, g *logv1.GuestOptions, s *logv1.VMSpec) *logv1.Error {
+func checkTmpfsPoints(field string, g *blixardv1.GuestOptions, s *blixardv1.VMSpec) *logv1.Error {
 	seen := map[string]bool{}
 	for _, v := range s.GetVolumes() {
 		seen[v.GetMountPoint()] = true
 	}
-	for _, share := range s.GetShares() {
+	for _, share := range s.AttachedShares() {
 		seen[share.GetMountPoint()] = true
 	}
 	for i, tmpfs := range g.GetTmpfs() {

@@ -5,12 +5,13 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestGuestOptionsHaveSyntax(t *testing.T) {
 	for _, f := range []form{
-		vmForm(t, ".container.guest", `container {reference: "web" guest {%s}}`),
-		vmForm(t, ".image.program.guest", "image {"+agent+rootDisk+writableLayerDisk+`program {argv: "sh" guest {%s}}}`),
+		vmForm(t, ".image.guest", `image {reference: "web" guest {%s}}`),
+		vmForm(t, ".boot.program.guest", "boot {"+agent+rootDisk+writableLayerDisk+`program {argv: "sh" guest {%s}}}`),
 	} {
 		for field, values := range map[string][]any{ // the error, a valid value, and invalid ones
 			"extra_hosts": {text.ExtraHostInvalid, "db:host-gateway", "db", "db:x", "a b:10.0.0.1", "db:fe80::1%a\nb"},
@@ -36,19 +37,19 @@ func TestGuestOptionsHaveSyntax(t *testing.T) {
 }
 
 func TestProgramMemoryHasLimits(t *testing.T) {
-	vmForm(t, ".memory_mib", `container {reference: "web"} vcpus: 256 memory_mib: %d`).wantRange(text.SizeOutOfRange, 6, 15<<20)
+	vmForm(t, ".memory_bytes", `image {reference: "web"} vcpus: 256 memory_bytes: %dMiB`).wantRange(text.SizeOutOfRange, 6, 15<<20)
 }
 
 func TestHealthCheckInheritsFromImage(t *testing.T) {
 	image := ImageCheck([]string{"image"}, 1, 2e9, 1e18, 0, 5)
-	const times = ` timeout_ms: 2000 start_period_ms: 86400000 unhealthy_threshold: 5`
+	const times = ` timeout: 2000ms start_period: 86400000ms unhealthy_threshold: 5`
 	for spec, want := range map[string]string{
-		``:                       `command {argv: "image"} interval_ms: 100` + times,
-		`interval_ms: 700`:       `command {argv: "image"} interval_ms: 700` + times,
-		`command {argv: "spec"}`: `command {argv: "spec"} interval_ms: 100` + times,
+		``:                       `command {argv: "image"} interval: 100ms` + times,
+		`interval: 700ms`:        `command {argv: "image"} interval: 700ms` + times,
+		`command {argv: "spec"}`: `command {argv: "spec"} interval: 100ms` + times,
 		`process {}`:             `process {}`,
 	} {
-		wantEqual(t, inheritHealth(parseText[*logv1.Health](t, spec), image), parseText[*logv1.Health](t, want))
+		wantEqual(t, inheritHealth(parseText[*blixardv1.Health](t, spec), image), parseText[*blixardv1.Health](t, want))
 	}
 	wantEqual(t, ValidateContainer("config", &logv1.ContainerConfig{Health: image}), nil)
 }

@@ -6,10 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -27,30 +28,34 @@ const (
 )
 
 // CommandCheck returns a health check that runs a command.
-func CommandCheck(argv ...string) *logv1.Health {
-	return &logv1.Health{Probe: &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: argv}}}
+func CommandCheck(argv ...string) *blixardv1.Health {
+	return &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: argv}}}
 }
 
 // ImageCheck returns the HEALTHCHECK of an image, with the nearest values that are valid. Times are nanoseconds, and 0 means the default.
-func ImageCheck(argv []string, interval, timeout, startPeriod, startInterval int64, retries int) *logv1.Health {
+func ImageCheck(argv []string, interval, timeout, startPeriod, startInterval int64, retries int) *blixardv1.Health {
 	if len(argv) == 0 {
 		return nil
 	}
-	ms := func(ns int64) uint32 {
+	nearest := func(ns int64) *durationpb.Duration {
 		if ns <= 0 {
-			return 0
+			return nil
 		}
-		return uint32(min(max(ns/1e6, minCommandTime), maxCommandTime))
+		return blixardv1.Milliseconds(uint32(min(max(ns/1e6, minCommandTime), maxCommandTime)))
 	}
+
 	h := CommandCheck(argv...)
-	h.IntervalMs, h.TimeoutMs, h.StartPeriodMs, h.StartIntervalMs = ms(interval), ms(timeout), ms(startPeriod), ms(startInterval)
+	h.Interval = nearest(interval)
+	h.Timeout = nearest(timeout)
+	h.StartPeriod = nearest(startPeriod)
+	h.StartInterval = nearest(startInterval)
 	h.UnhealthyThreshold = uint32(min(max(retries, 0), maxCommandThreshold))
 	return h
 }
 
 // inheritHealth returns the health check of a VM from those of its spec and its image. As in Docker, a command
 // gets the fields that it lacks from the image.
-func inheritHealth(spec, image *logv1.Health) *logv1.Health {
+func inheritHealth(spec, image *blixardv1.Health) *blixardv1.Health {
 	if image == nil || spec.GetProbe() != nil && spec.GetCommand() == nil {
 		return spec
 	}
@@ -59,18 +64,18 @@ func inheritHealth(spec, image *logv1.Health) *logv1.Health {
 		h.Probe = nil
 	}
 	if spec != nil {
-		proto.Merge(h, spec)
+		mergeSet(h.ProtoReflect(), logv1.Clone(spec).ProtoReflect())
 	}
 	return h
 }
 
-func checkCommandCheck(field string, h *logv1.Health) *logv1.Error {
+func checkCommandCheck(field string, h *blixardv1.Health) *logv1.Error {
 	for _, f := range []struct {
 		field   string
 		ms, low uint32
 	}{
-		{"start_period_ms", h.StartPeriodMs, 0}, {"interval_ms", h.IntervalMs, minCommandTime},
-		{"timeout_ms", h.TimeoutMs, minCommandTime}, {"start_interval_ms", h.StartIntervalMs, minCommandTime},
+		{"start_period", h.StartPeriodMs(), 0}, {"interval", h.IntervalMs(), minCommandTime},
+		{"timeout", h.TimeoutMs(), minCommandTime}, {"start_interval", h.StartIntervalMs(), minCommandTime},
 	} {
 		if f.ms != 0 && f.ms < f.low || f.ms > maxCommandTime {
 			return durationOutOfRange(field+"."+f.field, f.ms, f.low, maxCommandTime)
@@ -87,7 +92,7 @@ func checkCommandCheck(field string, h *logv1.Health) *logv1.Error {
 	return checkProgramWords(field+".command.argv", h.GetCommand().Argv, nil)
 }
 
-func checkHealth(s *logv1.VMSpec) *logv1.Error {
+func checkHealth(s *blixardv1.VMSpec) *logv1.Error {
 	h := s.GetHealth()
 	switch {
 	case h == nil:
@@ -98,21 +103,21 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 		return checkCommandCheck("spec.health", h)
 	case h.Probe == nil:
 		return invalidField("spec.health", text.HealthProbeMissing)
-	case h.StartIntervalMs != 0:
-		return invalidField("spec.health.start_interval_ms", text.HealthNeedsCommand)
+	case h.StartIntervalMs() != 0:
+		return invalidField("spec.health.start_interval", text.HealthNeedsCommand)
 	}
 	countOutOfRange := func(field string, n, low, high uint32) *logv1.Error {
 		return invalidField(field, text.OutOfRange, n, low, high)
 	}
-	interval := cmp.Or(h.IntervalMs, 10_000)
+	interval := cmp.Or(h.IntervalMs(), 10_000)
 	for _, f := range []struct {
 		field            string
 		value, low, high uint32
 		refuse           func(field string, value, low, high uint32) *logv1.Error
 	}{
-		{"start_period_ms", h.StartPeriodMs, 0, maxProbeInterval, durationOutOfRange},
-		{"interval_ms", interval, minProbeInterval, maxProbeInterval, durationOutOfRange},
-		{"timeout_ms", cmp.Or(h.TimeoutMs, minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), durationOutOfRange},
+		{"start_period", h.StartPeriodMs(), 0, maxProbeInterval, durationOutOfRange},
+		{"interval", interval, minProbeInterval, maxProbeInterval, durationOutOfRange},
+		{"timeout", cmp.Or(h.TimeoutMs(), minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), durationOutOfRange},
 		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
 		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
 	} {
@@ -121,13 +126,13 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 		}
 	}
 	switch p := h.Probe.(type) {
-	case *logv1.Health_Agent:
+	case *blixardv1.Health_Agent:
 		if s.GetProcess() != nil {
 			return invalidField("spec.health.agent", text.AgentNeedsImage)
 		}
-	case *logv1.Health_Tcp:
+	case *blixardv1.Health_Tcp:
 		return checkProbeAddress(s, "spec.health.tcp", p.Tcp.GetHost(), p.Tcp.GetPort())
-	case *logv1.Health_Http:
+	case *blixardv1.Health_Http:
 		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath ||
 			strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
 			return invalidField("spec.health.http.path", text.ProbePathInvalid, path)
@@ -141,16 +146,16 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 }
 
 // probesOwnAddress reports whether a spec has a health check that connects to the VM's first address.
-func probesOwnAddress(s *logv1.VMSpec) bool {
+func probesOwnAddress(s *blixardv1.VMSpec) bool {
 	tcp, http := s.GetHealth().GetTcp(), s.GetHealth().GetHttp()
 	return s.GetProcess() == nil && (tcp != nil || http != nil) && tcp.GetHost()+http.GetHost() == ""
 }
 
-func checkProbeAddress(s *logv1.VMSpec, field, host string, port uint32) *logv1.Error {
+func checkProbeAddress(s *blixardv1.VMSpec, field, host string, port uint32) *logv1.Error {
 	if port == 0 || port > 65535 {
 		return invalidField(field+".port", text.OutOfRange, port, 1, 65535)
 	}
-	if host == "" && (s.GetProcess() != nil || JoinsDefaultNetwork(s) || len(s.Networks) > 0 && !HasNoNetwork(s)) {
+	if host == "" && (s.GetProcess() != nil || JoinsDefaultNetwork(s) || len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s)) {
 		return nil
 	}
 	a, err := netip.ParseAddr(host)
@@ -168,28 +173,31 @@ func checkProbeAddress(s *logv1.VMSpec, field, host string, port uint32) *logv1.
 }
 
 // isForwardedHostPort reports whether a TCP port at the host's address a is forwarded to the guest.
-func isForwardedHostPort(s *logv1.VMSpec, a netip.Addr, port uint32) bool {
-	return slices.ContainsFunc(s.GetNetworks(), func(i *logv1.Interface) bool {
-		return slices.ContainsFunc(i.GetPorts(), func(p *logv1.PortForward) bool {
+func isForwardedHostPort(s *blixardv1.VMSpec, a netip.Addr, port uint32) bool {
+	return slices.ContainsFunc(s.NetworkInterfaces(), func(i *blixardv1.Interface) bool {
+		return slices.ContainsFunc(i.GetPorts(), func(p *blixardv1.PortForward) bool {
 			at, err := netip.ParseAddr(p.Address)
 			everywhere := err != nil || at.IsUnspecified()
-			return p.HostPort <= port && port <= LastPort(HostPorts(p)) && p.Protocol != logv1.Protocol_PROTOCOL_UDP &&
+			return p.HostPort <= port && port <= LastPort(HostPorts(p)) && p.Protocol != blixardv1.Protocol_PROTOCOL_UDP &&
 				(everywhere && a.Unmap().Is4() || at == a.Unmap())
 		})
 	})
 }
 
 // CompleteHealth fills in the defaults of a spec's health check.
-func CompleteHealth(s *logv1.VMSpec) {
+func CompleteHealth(s *blixardv1.VMSpec) {
 	h := s.GetHealth()
 	if h == nil {
 		return
 	}
 	if h.GetCommand() != nil {
-		h.IntervalMs, h.TimeoutMs, h.StartIntervalMs = cmp.Or(h.IntervalMs, 30_000), cmp.Or(h.TimeoutMs, 30_000), cmp.Or(h.StartIntervalMs, 5_000)
+		h.Interval = cmp.Or(h.Interval, blixardv1.Milliseconds(30_000))
+		h.Timeout = cmp.Or(h.Timeout, blixardv1.Milliseconds(30_000))
+		h.StartInterval = cmp.Or(h.StartInterval, blixardv1.Milliseconds(5_000))
 	} else {
-		h.StartPeriodMs, h.IntervalMs = cmp.Or(h.StartPeriodMs, 30_000), cmp.Or(h.IntervalMs, 10_000)
-		h.TimeoutMs = cmp.Or(h.TimeoutMs, min(5_000, h.IntervalMs))
+		h.StartPeriod = cmp.Or(h.StartPeriod, blixardv1.Milliseconds(30_000))
+		h.Interval = cmp.Or(h.Interval, blixardv1.Milliseconds(10_000))
+		h.Timeout = cmp.Or(h.Timeout, blixardv1.Milliseconds(min(5_000, h.IntervalMs())))
 	}
 	h.HealthyThreshold = cmp.Or(h.HealthyThreshold, 1)
 	h.UnhealthyThreshold = cmp.Or(h.UnhealthyThreshold, 3)

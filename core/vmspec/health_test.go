@@ -5,17 +5,17 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestHealthCheckHasLimits(t *testing.T) {
 	f := vmForm(t, ".health", image+"health {agent {} %s}")
-	f.subForm(".start_period_ms", "start_period_ms: %d").wantRange(text.DurationOutOfRange, 0, 3600000)
-	f.subForm(".interval_ms", "interval_ms: %d").wantRange(text.DurationOutOfRange, 1000, 3600000)
+	f.subForm(".start_period", "start_period: %dms").wantRange(text.DurationOutOfRange, 0, 3600000)
+	f.subForm(".interval", "interval: %dms").wantRange(text.DurationOutOfRange, 1000, 3600000)
 	f.subForm(".healthy_threshold", "healthy_threshold: %d").wantRange(text.OutOfRange, 0, 100)
 	f.subForm(".unhealthy_threshold", "unhealthy_threshold: %d").wantRange(text.OutOfRange, 0, 100)
-	for interval, most := range map[string]int64{"0": 10000, "2000": 2000, "90000": 60000} {
-		f.subForm(".timeout_ms", "timeout_ms: %d interval_ms: "+interval).wantRange(text.DurationOutOfRange, 100, most)
+	for interval, most := range map[string]int64{"": 10000, "interval: 2000ms": 2000, "interval: 90000ms": 60000} {
+		f.subForm(".timeout", "timeout: %dms "+interval).wantRange(text.DurationOutOfRange, 100, most)
 	}
 }
 
@@ -29,12 +29,12 @@ func TestHealthCheckNeedsUsableProbe(t *testing.T) {
 	f.subForm(".tcp.port", "tcp {port: %d}").wantPositive(text.OutOfRange, 65535)
 
 	spec := parseSpec(t, process+"health {}")
-	spec.Health.Probe = &logv1.Health_Agent{} // without a message, so that no capability is required
+	spec.Health.Probe = &blixardv1.Health_Agent{} // without a message, so that no capability is required
 	wantEqual(t, ValidateVM("web", spec), invalidField("spec.health.agent", text.AgentNeedsImage))
 }
 
 func TestProbeAddressMustReachGuest(t *testing.T) {
-	const forwards = image + `networks {ports: [
+	const forwards = image + `interfaces {ports: [
 		{host_port: 8080 guest_port: 80}, {host_port: 8081 guest_port: 81 address: "0.0.0.0"},
 		{host_port: 8082 guest_port: 82 address: "127.0.0.2"}, {host_port: 8053 guest_port: 53 protocol: PROTOCOL_UDP}]}`
 	for _, c := range []struct {
@@ -50,7 +50,7 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 		{image, "0.0.0.0", 80, text.ProbeReachesHost},
 		{forwards, "", 80, nil},
 		{image, "", 80, nil},
-		{image + `networks {network: "none"}`, "", 80, text.ProbeNeedsNetwork},
+		{image + `interfaces {network: "none"}`, "", 80, text.ProbeNeedsNetwork},
 		{flake, "", 80, text.ProbeNeedsNetwork},
 		{forwards, "127.0.0.1", 80, text.ProbeReachesHost},
 		{forwards, "127.0.0.1", 8080, nil},

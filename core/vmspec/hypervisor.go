@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -17,30 +18,27 @@ type want struct {
 
 // requiredCapabilities returns the capabilities that a spec requires, in the order in which they are
 // checked.
-func requiredCapabilities(s *logv1.VMSpec) (list []want) {
+func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	add := func(c logv1.Capability, field string) { list = append(list, want{c, field}) }
 	switch {
-	case s.GetImage() != nil:
+	case s.GetBoot() != nil:
 		add(logv1.Capability_CAPABILITY_IMAGE, "spec.hypervisor")
 	case s.GetProcess() != nil:
 		add(logv1.Capability_CAPABILITY_PROGRAM, "spec.hypervisor")
 	case NixBuilt(s):
 		add(logv1.Capability_CAPABILITY_NIXOS, "spec.hypervisor")
 	}
-	if s.GetImage().GetProgram() != nil {
-		add(logv1.Capability_CAPABILITY_AGENT, "spec.image.program")
+	if s.GetBoot().GetProgram() != nil {
+		add(logv1.Capability_CAPABILITY_AGENT, "spec.boot.program")
 	}
-	if len(s.GetImage().GetDisks()) > 0 {
-		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.image.disks")
+	if len(s.GetBoot().GetDisks()) > 0 {
+		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.boot.disks")
 	}
 	if len(s.GetVolumes()) > 0 {
 		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.volumes")
 	}
-	if len(s.GetNixos().GetVolumes()) > 0 {
-		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.nixos.volumes")
-	}
-	if len(s.GetNixos().GetShares()) > 0 {
-		add(logv1.Capability_CAPABILITY_SHARES, "spec.nixos.shares")
+	if len(s.GetNixos().GetDisks()) > 0 {
+		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.nixos.disks")
 	}
 	if len(s.GetShares()) > 0 {
 		add(logv1.Capability_CAPABILITY_SHARES, "spec.shares")
@@ -63,21 +61,21 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	if len(s.GetDevices()) > 0 {
 		add(logv1.Capability_CAPABILITY_DEVICES, "spec.devices")
 	}
-	for i, n := range s.GetNixos().GetNetworks() {
+	for i, n := range s.GetInterfaces() {
 		switch n.GetKind().(type) {
-		case *logv1.Network_Tap:
-			add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.nixos.networks[%d].tap", i))
-		case *logv1.Network_User:
-			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.nixos.networks[%d].user", i))
+		case *blixardv1.Interface_Tap:
+			add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.interfaces[%d].tap", i))
+		case *blixardv1.Interface_User:
+			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.interfaces[%d].user", i))
 		}
 	}
-	if len(s.GetNetworks()) > 0 && !HasNoNetwork(s) {
-		add(logv1.Capability_CAPABILITY_NETWORKS, "spec.networks")
+	if len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s) {
+		add(logv1.Capability_CAPABILITY_NETWORKS, "spec.interfaces")
 	}
 	return list
 }
 
-func Wanted(s *logv1.VMSpec) (all hypervisor.Set) {
+func Wanted(s *blixardv1.VMSpec) (all hypervisor.Set) {
 	for _, w := range requiredCapabilities(s) {
 		all |= hypervisor.Of(w.capability)
 	}
@@ -86,7 +84,7 @@ func Wanted(s *logv1.VMSpec) (all hypervisor.Set) {
 
 // Kinds returns the hypervisor that a spec names, or else all that support wants. For a flake
 // without a named hypervisor it returns nil, because the build decides.
-func Kinds(s *logv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
+func Kinds(s *blixardv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 	if k := hypervisor.Get(s.GetHypervisor()); k != nil {
 		return []*hypervisor.Kind{k}
 	}
@@ -98,12 +96,12 @@ func Kinds(s *logv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 
 // checkHypervisor rejects a spec that its hypervisor does not support. Without a named hypervisor,
 // at least one must support it.
-func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
+func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 	h := s.GetHypervisor()
-	if h == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
-		h = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
+	if h == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
+		h = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
 	}
-	if s.GetMachine() != 0 && s.GetImage() == nil {
+	if s.GetMachine() != 0 && s.GetBoot() == nil {
 		return invalidField("spec.machine", text.MachineNeedsQEMU)
 	}
 	k, wanted := hypervisor.Get(h), Wanted(s)
@@ -139,16 +137,16 @@ func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 const microvmDevices = 22
 
 // checkSlots checks that the devices of an image fit QEMU's microvm machine, if the VM may run on it.
-func checkSlots(s *logv1.VMSpec) *logv1.Error {
-	qemu := s.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU
-	microvm := s.Machine == logv1.Machine_MACHINE_MICROVM || s.Machine == logv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
-	if n := len(s.GetImage().GetDisks()) + len(s.Volumes) + len(s.Networks) + len(s.Shares); qemu && microvm && n > microvmDevices {
+func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
+	qemu := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+	microvm := s.Machine == blixardv1.Machine_MACHINE_MICROVM || s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
+	if n := len(s.GetBoot().GetDisks()) + len(s.Volumes) + len(s.NetworkInterfaces()) + len(s.AttachedShares()); qemu && microvm && n > microvmDevices {
 		return invalidField("spec.machine", text.TooManyDevices, n, microvmDevices)
 	}
 	return nil
 }
 
 // ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
-func ReachesHost(spec *logv1.VMSpec) bool {
+func ReachesHost(spec *blixardv1.VMSpec) bool {
 	return spec.GetProcess() != nil || NixBuilt(spec) || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
 }

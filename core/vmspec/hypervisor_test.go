@@ -10,16 +10,16 @@ import (
 
 func TestEachFeatureRequiresItsCapability(t *testing.T) {
 	for spec, want := range map[string]string{
-		``:                             "",
-		`process {}`:                   "program: hypervisor",
-		`flake {}`:                     "nixos: hypervisor",
-		`image {program {} disks {}}`:  "image: hypervisor, agent: image.program, volumes: image.disks",
-		`nixos {volumes {} shares {}}`: "nixos: hypervisor, volumes: nixos.volumes, shares: nixos.shares",
-		`nixos {networks: [{tap {}}, {user {}}]}`: "nixos: hypervisor, networks: nixos.networks[0].tap, user network: nixos.networks[1].user",
-		`networks: [{}, {network: "a"}]`:          "networks: networks",
-		`volumes {} devices {}`:                   "volumes: volumes, devices: devices",
-		`shares {} health {agent {}}`:             "shares: shares, agent: health.agent",
-		`machine: MACHINE_MICROVM`:                "machine types: machine",
+		``:                           "",
+		`process {}`:                 "program: hypervisor",
+		`flake {}`:                   "nixos: hypervisor",
+		`boot {program {} disks {}}`: "image: hypervisor, agent: boot.program, volumes: boot.disks",
+		`nixos {disks {}} shares {}`: "nixos: hypervisor, volumes: nixos.disks, shares: shares",
+		`nixos {} interfaces: [{tap {}}, {user {}}]`: "nixos: hypervisor, networks: interfaces[0].tap, user network: interfaces[1].user",
+		`interfaces: [{}, {network: "a"}]`:           "networks: interfaces",
+		`volumes {} devices {}`:                      "volumes: volumes, devices: devices",
+		`shares {} health {agent {}}`:                "shares: shares, agent: health.agent",
+		`machine: MACHINE_MICROVM`:                   "machine types: machine",
 	} {
 		var got []string
 		var all hypervisor.Set
@@ -39,13 +39,13 @@ func TestKindsAreNamedHypervisorOrAllAbleOnes(t *testing.T) {
 }
 
 func TestHypervisorMustSupportSpec(t *testing.T) {
-	const q35, userNetwork = "machine: MACHINE_Q35", "nixos {networks {user {}}}"
+	const q35, userNetwork = "machine: MACHINE_Q35", "nixos {} interfaces {user {}}"
 	f := vmForm(t, "", "%s")
 	f.wantValid(image+q35, qemu+userNetwork, qemu+container, firecracker+container, firecracker+image+"vcpus: 32", process+"hypervisor: HYPERVISOR_PROCESS")
 	f.atField(".vcpus").wantError(firecracker+image+"vcpus: 33", text.TooManyVCPUs, "Firecracker", 32, 33)
 	f.atField(".machine").wantError(nixos+"machine: MACHINE_MICROVM", text.MachineNeedsQEMU)
 	f.atField(".machine").wantError(firecracker+image+q35, text.HypervisorUnable, "Firecracker", "machine types", "QEMU")
-	f.atField(".nixos.networks[0].user").wantError(userNetwork, text.HypervisorUnable, "cloud-hypervisor", "user network", "QEMU")
+	f.atField(".interfaces[0].user").wantError(userNetwork, text.HypervisorUnable, "cloud-hypervisor", "user network", "QEMU")
 	f.atField(".health.agent").wantError(process+"health {agent {}}", text.HypervisorsUnable, "process", "agent")
 	f = f.atField(".hypervisor")
 	f.wantError(qemu+process, text.HypervisorWrong, "QEMU", "process")
@@ -56,9 +56,9 @@ func TestHypervisorMustSupportSpec(t *testing.T) {
 }
 
 func TestMicrovmHasLimitedSlots(t *testing.T) {
-	full := "image {" + kernel + repeatItem(10, `disks {name: "d#" size_mib: 1}`) + "}" +
-		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `networks {network: "lan"}`)
-	const share, nic, gpu = `shares {tag: "a" source: "/a"} `, `networks {network: "lan"} `, `devices {kind: "gpu"} `
+	full := "boot {" + kernel + repeatItem(10, `disks {name: "d#" size_bytes: 1MiB}`) + "}" +
+		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `interfaces {network: "lan"}`)
+	const share, nic, gpu = `shares {tag: "a" source: "/a"} `, `interfaces {network: "lan"} `, `devices {kind: "gpu"} `
 	f := vmForm(t, ".machine", full+"%s")
 	f.wantValid(share, share+nic+"machine: MACHINE_Q35")
 	f.wantValid(share+nic+gpu, share+nic+"hypervisor: HYPERVISOR_CLOUD_HYPERVISOR")

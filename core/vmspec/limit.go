@@ -3,6 +3,7 @@ package vmspec
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Bounds of rate limits. A guest still boots with the minimums. The maximums fit the integer types
@@ -14,10 +15,10 @@ const (
 	maxOps             = 1 << 32
 )
 
-func checkBandwidths(field string, w *logv1.Interface) *logv1.Error {
+func checkBandwidths(field string, w *blixardv1.Interface) *logv1.Error {
 	for _, d := range []struct {
 		name string
-		b    *logv1.Bandwidth
+		b    *blixardv1.Bandwidth
 	}{{"receive", w.GetReceive()}, {"send", w.GetSend()}} {
 		if d.b == nil {
 			continue
@@ -33,7 +34,7 @@ func checkBandwidths(field string, w *logv1.Interface) *logv1.Error {
 	return nil
 }
 
-func checkDiskLimit(field string, l *logv1.DiskLimit) *logv1.Error {
+func checkDiskLimit(field string, l *blixardv1.DiskLimit) *logv1.Error {
 	if r := l.GetBytesPerSecond(); r != 0 && (r < minDiskRate || r > maxRate) {
 		return invalidField(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
 	}

@@ -8,7 +8,7 @@ import (
 
 func TestBandwidthHasLimits(t *testing.T) {
 	for _, way := range []string{"receive", "send"} {
-		nic := vmForm(t, ".networks[0]."+way, image+"networks {%s}")
+		nic := vmForm(t, ".interfaces[0]."+way, image+"interfaces {%s}")
 		f := nic.subForm("", `network: "lan" `+way+" {%s}")
 		f.subForm(".bytes_per_second", "bytes_per_second: %d").wantRange(text.OutOfRange, 8192, 1<<40)
 		f.atField(".bytes_per_second").wantError("", text.OutOfRange, 0, 8192, 1<<40)
@@ -22,7 +22,7 @@ func TestBandwidthHasLimits(t *testing.T) {
 
 func TestDiskRatesHaveLimits(t *testing.T) {
 	for _, f := range []form{
-		vmForm(t, ".image.disks[0].limit", "image {"+kernel+`disks {name: "a" size_mib: 1 limit {%s}}}`),
+		vmForm(t, ".boot.disks[0].limit", "boot {"+kernel+`disks {name: "a" size_bytes: 1MiB limit {%s}}}`),
 		vmForm(t, ".volumes[0].limit", image+`volumes {volume: "a" limit {%s}}`),
 	} {
 		f.subForm(".bytes_per_second", "bytes_per_second: %d").wantRange(text.OutOfRange, 65536, 1<<40)

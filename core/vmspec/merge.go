@@ -1,40 +1,46 @@
 package vmspec
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Merge returns a copy of spec with the named fields taken from change, such as vcpus or
-// image.disks. An empty list selects the fields that are set in change, and "*" selects all.
+// boot.disks. An empty list selects the fields that are set in change, and "*" selects all.
 //
 // replaces is true if a list or message was replaced as a whole, which could undo another client's
 // addition.
-func Merge(spec, change *logv1.VMSpec, fields []string) (merged *logv1.VMSpec, replaces bool, refusal *logv1.Error) {
+func Merge(spec, change *blixardv1.VMSpec, fields []string) (merged *blixardv1.VMSpec, replaces bool, refusal *logv1.Error) {
 	merged = logv1.Clone(spec)
 	if merged == nil {
-		merged = &logv1.VMSpec{}
+		merged = &blixardv1.VMSpec{}
 	}
 	from := logv1.Clone(change)
 	if from == nil {
-		from = &logv1.VMSpec{}
+		from = &blixardv1.VMSpec{}
 	}
 	if len(fields) == 0 {
 		return merged, mergeSet(merged.ProtoReflect(), from.ProtoReflect()), nil
 	}
 	for _, path := range fields {
 		if path == "*" {
-			return from, true, nil
+			continue
 		}
 		whole, ok := mergeField(merged.ProtoReflect(), from.ProtoReflect(), path)
 		if !ok {
 			return nil, false, invalidField("update_mask", text.MaskUnknown, path)
 		}
 		replaces = replaces || whole
+	}
+	if slices.Contains(fields, "*") {
+		return from, true, nil
 	}
 	return merged, replaces, nil
 }
@@ -52,7 +58,7 @@ func mergeSet(to, from protoreflect.Message) (replaces bool) {
 				entries.Set(k, v)
 				return true
 			})
-		case f.Message() != nil && !f.IsList() && to.Has(f):
+		case hasParts(f) && !f.IsList() && to.Has(f):
 			replaces = mergeSet(to.Mutable(f).Message(), from.Get(f).Message()) || replaces
 		default:
 			to.Set(f, from.Get(f))
@@ -66,16 +72,17 @@ func mergeSet(to, from protoreflect.Message) (replaces bool) {
 // list or message was replaced, and whether the field exists.
 func mergeField(to, from protoreflect.Message, path string) (replaces, exists bool) {
 	name, rest, more := strings.Cut(path, ".")
-	f := to.Descriptor().Fields().ByName(protoreflect.Name(name))
+	fields := to.Descriptor().Fields()
+	f := cmp.Or(fields.ByName(protoreflect.Name(name)), fields.ByJSONName(name))
 	switch {
-	case f == nil:
+	case f == nil, more && rest == "":
 		return false, false
 	case !more && from.Has(f):
 		to.Set(f, from.Get(f))
-		return f.Message() != nil || f.IsList(), true
+		return hasParts(f) || f.IsList(), true
 	case !more:
 		to.Clear(f)
-		return f.Message() != nil || f.IsList(), true
+		return hasParts(f) || f.IsList(), true
 	case f.IsMap():
 		key := protoreflect.ValueOfString(rest).MapKey()
 		if v := from.Get(f).Map().Get(key); v.IsValid() {
@@ -84,12 +91,17 @@ func mergeField(to, from protoreflect.Message, path string) (replaces, exists bo
 			to.Mutable(f).Map().Clear(key)
 		}
 		return false, true
-	case f.IsList() || f.Message() == nil:
+	case f.IsList() || !hasParts(f):
 		return false, false
 	case !to.Has(f) && !from.Has(f): // nothing to remove
 		return mergeField(to.NewField(f).Message(), from.Get(f).Message(), rest)
 	}
 	return mergeField(to.Mutable(f).Message(), from.Get(f).Message(), rest)
+}
+
+// hasParts reports whether a field is a message whose fields can change separately. A duration is a single value.
+func hasParts(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && f.Message().FullName() != "google.protobuf.Duration"
 }
 
 // Annotations are for programs, so they may hold any text.

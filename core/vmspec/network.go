@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The names of networks that have a meaning.
@@ -111,14 +112,15 @@ func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 }
 
 // HasNoNetwork reports whether a spec asks for no interface, with the network none.
-func HasNoNetwork(s *logv1.VMSpec) bool {
-	return len(s.GetNetworks()) == 1 && logv1.Equal(s.Networks[0], &logv1.Interface{Network: NoNetwork})
+func HasNoNetwork(s *blixardv1.VMSpec) bool {
+	list := s.NetworkInterfaces()
+	return len(list) == 1 && logv1.Equal(list[0], &blixardv1.Interface{Kind: blixardv1.OnNetwork(NoNetwork)})
 }
 
 // JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
 // guest with interfaces of its own may not expect another one. A flake that is only a runner may not accept one.
-func JoinsDefaultNetwork(s *logv1.VMSpec) bool {
-	if len(s.GetNetworks()) > 0 || s.GetProcess() != nil || len(s.GetNixos().GetNetworks()) > 0 {
+func JoinsDefaultNetwork(s *blixardv1.VMSpec) bool {
+	if len(s.GetInterfaces()) > 0 || s.GetProcess() != nil {
 		return false
 	}
 	return s.GetFlake() == nil || s.GetFlake().Config != nil && !s.GetFlake().Config.HasInterfaces
@@ -126,15 +128,21 @@ func JoinsDefaultNetwork(s *logv1.VMSpec) bool {
 
 // CompleteInterfaces fills in the interfaces of a valid spec. mayHaveRoot reports whether the cluster has or may get a
 // host with root. Without one, only QEMU can join a network, so another hypervisor gets none unless the spec needs it.
-func CompleteInterfaces(s *logv1.VMSpec, mayHaveRoot func() bool) {
-	isQEMU := cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU
+func CompleteInterfaces(s *blixardv1.VMSpec, mayHaveRoot func() bool) {
+	isQEMU := cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if HasNoNetwork(s) {
-		s.Networks = nil
+		s.Interfaces = s.NixosInterfaces()
 	} else if JoinsDefaultNetwork(s) && (isQEMU || probesOwnAddress(s) || mayHaveRoot()) {
-		s.Networks = []*logv1.Interface{{}}
+		s.Interfaces = []*blixardv1.Interface{{}}
 	}
-	for _, w := range s.Networks {
-		w.Network = cmp.Or(w.Network, DefaultNetwork)
+
+	// The effective spec has the order of the guest, whose built-in interfaces are first.
+	if builtIn := s.NixosInterfaces(); len(builtIn) > 0 {
+		s.Interfaces = append(builtIn, s.NetworkInterfaces()...)
+	}
+
+	for _, w := range s.NetworkInterfaces() {
+		w.Kind = blixardv1.OnNetwork(cmp.Or(w.GetNetwork(), DefaultNetwork))
 		for _, p := range w.Ports {
 			p.Protocol = ProtocolOf(p)
 		}
@@ -142,45 +150,53 @@ func CompleteInterfaces(s *logv1.VMSpec, mayHaveRoot func() bool) {
 }
 
 // AsRequest returns a spec that CompleteInterfaces turns into the complete spec s. The result may be s.
-func AsRequest(s *logv1.VMSpec) *logv1.VMSpec {
+func AsRequest(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if s != nil && JoinsDefaultNetwork(s) {
 		s = logv1.Clone(s)
-		s.Networks = []*logv1.Interface{{Network: NoNetwork}}
+		s.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(NoNetwork)}}
 	}
 	return s
 }
 
-// CheckInterfaces checks spec.networks.
-func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
-	list := s.GetNetworks()
+// CheckInterfaces checks the interfaces on networks, and that only a NixOS system has others.
+func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
+	if err := checkInterfaceKinds(s); err != nil {
+		return err
+	}
+
+	list := s.NetworkInterfaces()
 	if len(list) == 0 || HasNoNetwork(s) {
 		return nil
 	}
 	switch {
 	case s.GetProcess() != nil:
-		return invalidField("spec.networks", text.NetworksOfProcess)
-	case s.GetImage() == nil && !NixBuilt(s):
-		return invalidField("spec.networks", text.NetworksNeedImage)
+		return invalidField("spec.interfaces", text.NetworksOfProcess)
+	case s.GetBoot() == nil && !NixBuilt(s):
+		return invalidField("spec.interfaces", text.NetworksNeedImage)
 	case len(list) > maxInterfaces:
-		return invalidField("spec.networks", text.TooMany, len(list), maxInterfaces)
+		return invalidField("spec.interfaces", text.TooMany, len(list), maxInterfaces)
 	}
-	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetImage().GetCmdline()) > most {
-		return invalidField("spec.image.cmdline", text.CmdlineWithInterfaces, len(s.GetImage().GetCmdline()), len(list), most)
+	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetBoot().GetCmdline()) > most {
+		return invalidField("spec.boot.cmdline", text.CmdlineWithInterfaces, len(s.GetBoot().GetCmdline()), len(list), most)
 	}
-	var ports []*logv1.PortForward
+	var ports []*blixardv1.PortForward
 	macs, addresses := map[string]bool{}, map[string]bool{}
-	for i, w := range list {
-		field := fmt.Sprintf("spec.networks[%d]", i)
+	for i, w := range s.Interfaces {
+		if !w.IsOnNetwork() {
+			continue
+		}
+
+		field := fmt.Sprintf("spec.interfaces[%d]", i)
 		if err := checkAttached(field, w); err != nil {
 			return err
 		}
 		for j, p := range w.Ports {
-			if i := slices.IndexFunc(ports, func(o *logv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
+			if i := slices.IndexFunc(ports, func(o *blixardv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
 				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
 			}
 			ports = append(ports, p)
 		}
-		mac, address := strings.ToLower(w.Mac), cmp.Or(w.Network, DefaultNetwork)+" "+w.Address
+		mac, address := strings.ToLower(w.Mac), cmp.Or(w.GetNetwork(), DefaultNetwork)+" "+w.Address
 		if mac != "" && macs[mac] {
 			return invalidField(field+".mac", text.InterfaceValueTaken)
 		}
@@ -192,7 +208,22 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func checkAttached(field string, w *logv1.Interface) *logv1.Error {
+func checkInterfaceKinds(s *blixardv1.VMSpec) *logv1.Error {
+	if s.GetNixos() != nil {
+		return nil
+	}
+	for i, w := range s.GetInterfaces() {
+		if w.GetTap() != nil {
+			return invalidField(fmt.Sprintf("spec.interfaces[%d].tap", i), text.TapNeedsNixos)
+		}
+		if w.GetUser() != nil {
+			return invalidField(fmt.Sprintf("spec.interfaces[%d].user", i), text.UserNetworkNeedsNixos)
+		}
+	}
+	return nil
+}
+
+func checkAttached(field string, w *blixardv1.Interface) *logv1.Error {
 	if err := ValidateName(cmp.Or(w.GetNetwork(), DefaultNetwork)); err != nil {
 		err.Field = field + ".network"
 		return err
@@ -231,7 +262,7 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 	return nil
 }
 
-func checkService(s *logv1.VMSpec) *logv1.Error {
+func checkService(s *blixardv1.VMSpec) *logv1.Error {
 	for _, part := range strings.SplitN(s.Service, "/", 2) {
 		if s.Service != "" && ValidateName(part) != nil {
 			return invalidField("spec.service", text.ServiceInvalid, s.Service)

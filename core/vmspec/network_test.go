@@ -43,17 +43,17 @@ func TestNetworkNeedsUsableRange(t *testing.T) {
 }
 
 func TestOnlyGuestsHaveInterfaces(t *testing.T) {
-	const ports = "networks {ports {host_port: 8080 guest_port: 80}} "
-	f := vmForm(t, ".networks", qemu+"%s")
+	const ports = "interfaces {ports {host_port: 8080 guest_port: 80}} "
+	f := vmForm(t, ".interfaces", qemu+"%s")
 	f.wantValid(image+ports, nixos+ports, flake+ports)
-	const lan, none = `networks {network: "lan" ports {host_port: 80 guest_port: 80}} `, `networks {network: "none"} `
+	const lan, none = `interfaces {network: "lan" ports {host_port: 80 guest_port: 80}} `, `interfaces {network: "none"} `
 	f.wantValid(nixos+lan, flake+lan+ports, image+none, flake+none)
 	f.atField("[0]").wantError(image+none+lan, text.NoneIsAlone)
-	f.atField("[0]").wantError(image+`networks {network: "none" aliases: "db"}`, text.NoneIsAlone)
-	f.atField("[0].aliases[0]").wantError(image+`networks {network: "lan" aliases: "d b"}`, text.NameInvalid, "d b")
+	f.atField("[0]").wantError(image+`interfaces {network: "none" aliases: "db"}`, text.NoneIsAlone)
+	f.atField("[0].aliases[0]").wantError(image+`interfaces {network: "lan" aliases: "d b"}`, text.NameInvalid, "d b")
 	f.wantError(process+ports, text.NetworksOfProcess)
 	f.wantError(ports, text.NetworksNeedImage)
-	f.subForm("", image+"%s").wantAtMost(8, `networks {network: "lan"}`)
+	f.subForm("", image+"%s").wantAtMost(8, `interfaces {network: "lan"}`)
 }
 
 func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
@@ -65,11 +65,11 @@ func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
 		want string
 	}{
 		{image, false, "default"},
-		{image + `networks: [{network: "shop"}, {aliases: "db"}]`, false, "shop default"},
-		{image + `networks {network: "none"}`, true, ""},
+		{image + `interfaces: [{network: "shop"}, {aliases: "db"}]`, false, "shop default"},
+		{image + `interfaces {network: "none"}`, true, ""},
 		{process, true, ""},
 		{qemu + nixos, false, "default"},
-		{qemu + "nixos {networks {user {}}}", true, ""},
+		{qemu + "nixos {} interfaces {user {}}", true, ""},
 		{flake, true, ""},
 		{fmt.Sprintf(configured, ""), true, "default"},
 		{fmt.Sprintf(configured, "has_interfaces: true"), true, ""},
@@ -81,8 +81,8 @@ func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
 		for _, step := range []string{"request", "complete spec as a request"} {
 			CompleteInterfaces(spec, func() bool { return c.root })
 			var names []string
-			for _, w := range spec.Networks {
-				names = append(names, w.Network)
+			for _, w := range spec.Interfaces {
+				names = append(names, w.GetNetwork())
 			}
 			if got := strings.Join(names, " "); got != c.want {
 				t.Errorf("%s, root %t, %s: got %q, want %q", c.spec, c.root, step, got, c.want)
@@ -94,20 +94,20 @@ func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
 
 func TestFurtherInterfacesShortenCmdline(t *testing.T) {
 	const most = 1500 - 2*cmdlinePerInterface
-	f := vmForm(t, ".image.cmdline", repeatItem(3, `networks {network: "lan"}`)+"image {"+kernel+"cmdline: %q}")
+	f := vmForm(t, ".boot.cmdline", repeatItem(3, `interfaces {network: "lan"}`)+"boot {"+kernel+"cmdline: %q}")
 	f.wantValid(textOfSize(most))
 	f.wantError(textOfSize(most+1), text.CmdlineWithInterfaces, most+1, 3, most)
 }
 
 func TestInterfacesHaveUniqueAddresses(t *testing.T) {
-	f := vmForm(t, ".networks[2]", image+`networks: [{}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
+	f := vmForm(t, ".interfaces[2]", image+`interfaces: [{}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
 	f.wantValid(`network: "dmz" address: "10.1.0.5"`, `network: "lan" address: "10.1.0.6"`)
 	f.atField(".network").wantError(`network: "l/n"`, text.NameInvalid, "l/n")
 
 	f = f.subForm("", `network: "lan" %s`)
 	f.atField(".address").wantError(`address: "web"`, text.AddressInvalid, "web")
 	f.atField(".address").wantError(`address: "10.1.0.5"`, text.InterfaceValueTaken)
-	vmForm(t, ".networks[1].address", image+"%s").wantError(repeatItem(2, `networks {network: "lan" address: "10.1.0.5"}`), text.InterfaceValueTaken)
+	vmForm(t, ".interfaces[1].address", image+"%s").wantError(repeatItem(2, `interfaces {network: "lan" address: "10.1.0.5"}`), text.InterfaceValueTaken)
 	mac := f.subForm(".mac", "mac: %q")
 	mac.wantError("02:00:00:00:00:0A", text.InterfaceValueTaken)
 	mac.wantSyntax(text.MACInvalid, `(?i)([0-9a-f][02468ace](:[0-9a-f]{2}){5})?`, 17, "02:11:ff:33:44:55")
@@ -115,7 +115,7 @@ func TestInterfacesHaveUniqueAddresses(t *testing.T) {
 }
 
 func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
-	f := vmForm(t, ".networks[0].ports", image+"networks {%s}")
+	f := vmForm(t, ".interfaces[0].ports", image+"interfaces {%s}")
 	f.wantAtMost(32, "ports {host_port: # guest_port: 80}")
 	f = f.subForm("[1]", "ports {host_port: 8080 guest_port: 80} ports {%s}")
 	f.subForm(".host_port", "guest_port: 81 host_port: %d").wantPositive(text.OutOfRange, 65535)
@@ -127,7 +127,7 @@ func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
 }
 
 func TestPublishedPortsOfOneVMDoNotOverlap(t *testing.T) {
-	f := vmForm(t, ".networks[0].ports[1]", image+`networks {network: "lan"
+	f := vmForm(t, ".interfaces[0].ports[1]", image+`interfaces {network: "lan"
 		ports {address: "10.0.0.1" host_port: 100 guest_port: 1 count: 10} ports {guest_port: 65000 %s}}`)
 	f.wantValid("host_port: 110", "host_port: 90 count: 10", "host_port: 100 protocol: PROTOCOL_UDP",
 		`host_port: 100 address: "10.0.0.2"`, `host_port: 100 address: "::"`)

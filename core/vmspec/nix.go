@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // This file rejects specs that microvm.nix and its hypervisors don't support. Nix would fail too,
@@ -40,21 +42,21 @@ const (
 	RootImage        = "root.img"
 )
 
-func checkNixos(s *logv1.VMSpec) *logv1.Error {
+func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
 	n, field := s.GetNixos(), "spec.nixos"
 	h := s.GetHypervisor()
-	if h == logv1.Hypervisor_HYPERVISOR_QEMU && s.GetMemoryMib() == qemuHangs {
-		return invalidField("spec.memory_mib", text.QEMUHangsAt2048)
+	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && s.MemoryMiB() == qemuHangs {
+		return invalidField("spec.memory_bytes", text.QEMUHangsAt2048)
 	}
-	if h == logv1.Hypervisor_HYPERVISOR_QEMU && len(n.GetVolumes())+len(n.GetNetworks()) > microvmSlots {
+	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(n.GetDisks())+len(s.NixosInterfaces()) > microvmSlots {
 		return invalidField(field, text.QEMUTooManyDevices)
 	}
 	if c := n.GetVsockCid(); c != 0 && (c < minCID || c > maxCID) {
 		return invalidField(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
 	}
 	for _, check := range []func() *logv1.Error{
-		func() *logv1.Error { return checkNetworks(field+".networks", n.GetNetworks()) },
-		func() *logv1.Error { return checkMounts(field, n) },
+		func() *logv1.Error { return checkNixosInterfaces(s) },
+		func() *logv1.Error { return checkMounts(s) },
 		func() *logv1.Error { return checkModules(field, n) },
 		func() *logv1.Error { return checkKernel(field+".kernel", n.GetKernel()) },
 		func() *logv1.Error { return checkText(field+".init", n.GetInit(), maxInitBytes) },
@@ -66,45 +68,48 @@ func checkNixos(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func checkNetworks(field string, list []*logv1.Network) *logv1.Error {
-	if len(list) > maxNetworks {
-		return invalidField(field, text.TooMany, len(list), maxNetworks)
+// checkNixosInterfaces checks the tap and user interfaces of a NixOS system.
+func checkNixosInterfaces(s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.interfaces"
+	if n := len(s.NixosInterfaces()); n > maxNetworks {
+		return invalidField(field, text.TooMany, n, maxNetworks)
 	}
-	ids, macs, users := map[string]bool{}, map[string]bool{}, 0
-	for i, n := range list {
-		at := fmt.Sprintf("%s[%d]", field, i)
-		mac := ""
-		switch k := n.GetKind().(type) {
-		case *logv1.Network_Tap:
-			id, bridge := k.Tap.GetId(), k.Tap.GetBridge()
-			if err := checkInterface(at+".tap.id", id); err != nil {
-				return err
-			}
-			if err := checkInterface(at+".tap.bridge", bridge); err != nil {
-				return err
-			}
-			if id != "" && ids[id] {
-				return invalidField(at+".tap.id", text.Duplicate, id)
-			}
-			ids[id], mac, at = true, k.Tap.GetMac(), at+".tap"
-		case *logv1.Network_User:
-			if users++; users > 1 {
-				return invalidField(at+".user", text.SecondUserNetwork)
-			}
-			mac, at = k.User.GetMac(), at+".user"
-		default:
-			return invalidField(at, text.NetworkKindMissing)
-		}
-		if mac == "" {
+
+	var earlier []*blixardv1.Interface
+	for i, w := range s.Interfaces {
+		if w.IsOnNetwork() {
 			continue
 		}
-		if !unicastMAC(mac) {
-			return invalidField(at+".mac", text.MACInvalid, mac)
+		if err := checkNixosInterface(fmt.Sprintf("%s[%d]", field, i), w, earlier); err != nil {
+			return err
 		}
-		if mac = strings.ToLower(mac); macs[mac] {
-			return invalidField(at+".mac", text.Duplicate, mac)
+		earlier = append(earlier, w)
+	}
+	return nil
+}
+
+func checkNixosInterface(at string, w *blixardv1.Interface, earlier []*blixardv1.Interface) *logv1.Error {
+	if !logv1.Equal(w, &blixardv1.Interface{Kind: w.Kind, Mac: w.Mac}) {
+		return invalidField(at, text.NixosInterfaceHasOnlyMAC)
+	}
+
+	tap := w.GetTap()
+	if err := cmp.Or(checkInterface(at+".tap.name", tap.GetName()), checkInterface(at+".tap.bridge", tap.GetBridge())); err != nil {
+		return err
+	}
+	if w.Mac != "" && !unicastMAC(w.Mac) {
+		return invalidField(at+".mac", text.MACInvalid, w.Mac)
+	}
+
+	for _, other := range earlier {
+		switch {
+		case tap.GetName() != "" && tap.Name == other.GetTap().GetName():
+			return invalidField(at+".tap.name", text.Duplicate, tap.Name)
+		case w.GetUser() != nil && other.GetUser() != nil:
+			return invalidField(at+".user", text.SecondUserNetwork)
+		case w.Mac != "" && strings.EqualFold(w.Mac, other.Mac):
+			return invalidField(at+".mac", text.Duplicate, strings.ToLower(w.Mac))
 		}
-		macs[mac] = true
 	}
 	return nil
 }
@@ -132,51 +137,35 @@ func unicastMAC(s string) bool {
 	return strings.Count(s, ":") == 5
 }
 
-// checkMounts checks volumes and shares together, because their mount points must not collide.
-func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
-	if c := len(n.GetVolumes()); c > maxVolumes {
-		return invalidField(field+".volumes", text.TooMany, c, maxVolumes)
+// checkMounts checks the disks and shares of a NixOS system together, because their mount points must not collide.
+func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.nixos.disks"
+	disks := s.GetNixos().GetDisks()
+	if len(disks) > maxVolumes {
+		return invalidField(field, text.TooMany, len(disks), maxVolumes)
 	}
-	if c := len(n.GetShares()); c > maxShares {
-		return invalidField(field+".shares", text.TooMany, c, maxShares)
+	if len(s.Shares) > maxShares {
+		return invalidField("spec.shares", text.TooMany, len(s.Shares), maxShares)
 	}
-	mounts, images, tags, total := map[string]bool{}, map[string]bool{}, map[string]bool{}, uint64(0)
-	for i, v := range n.GetVolumes() {
-		at := fmt.Sprintf("%s.volumes[%d]", field, i)
-		switch k := v.GetKind().(type) {
-		case *logv1.Volume_Root:
-			if mounts["/"] {
-				return invalidField(at+".root", text.SecondRootVolume)
-			}
-			mounts["/"] = true
-			if err := checkVolumeSize(at+".root", k.Root.GetSizeMib()); err != nil {
-				return err
-			}
-			total += k.Root.GetSizeMib()
-		case *logv1.Volume_Data:
-			at, d := at+".data", k.Data
-			if err := checkDataVolume(at, d); err != nil {
-				return err
-			}
-			if images[d.GetPath()] {
-				return invalidField(at+".path", text.Duplicate, d.GetPath())
-			}
-			images[d.GetPath()] = true
-			if m := d.GetMountPoint(); m != "" {
-				if err := checkMountPoint(at+".mount_point", m, mounts); err != nil {
-					return err
-				}
-			}
-			total += d.GetSizeMib()
-		default:
-			return invalidField(at, text.VolumeKindMissing)
+
+	mounts := map[string]bool{}
+	images := map[string]bool{}
+	for i, d := range disks {
+		if err := checkNixosDisk(fmt.Sprintf("%s[%d]", field, i), d, images, mounts); err != nil {
+			return err
 		}
+		images[ImageOf(d)] = true
 	}
-	if total > maxDiskMiB {
-		return invalidField(field+".volumes", text.DisksTooLarge, total)
+	if total := NixosDiskMiB(s.GetNixos()); total > maxDiskMiB {
+		return invalidField(field, text.DisksTooLarge, total)
 	}
-	for i, sh := range n.GetShares() {
-		at := fmt.Sprintf("%s.shares[%d]", field, i)
+
+	tags := map[string]bool{}
+	for i, sh := range s.Shares {
+		at := fmt.Sprintf("spec.shares[%d]", i)
+		if sh.GetUser() != "" {
+			return invalidShareUser(at, sh)
+		}
 		if err := checkShare(at, sh, tags); err != nil {
 			return err
 		}
@@ -187,14 +176,38 @@ func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 	return nil
 }
 
+// checkNixosDisk checks a disk against the images and the mount points of the disks before it.
+func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string]bool) *logv1.Error {
+	if d.IsRoot() {
+		if d.Path != "" || d.ReadOnly {
+			return invalidField(at, text.RootDiskInvalid)
+		}
+		if images[RootImage] {
+			return invalidField(at, text.SecondRootVolume)
+		}
+		return checkVolumeSize(at, d.SizeMiB())
+	}
+
+	if err := checkDataDisk(at, d); err != nil {
+		return err
+	}
+	if images[d.Path] {
+		return invalidField(at+".path", text.Duplicate, d.Path)
+	}
+	if d.MountPoint == "" {
+		return nil
+	}
+	return checkMountPoint(at+".mount_point", d.MountPoint, mounts)
+}
+
 func checkVolumeSize(field string, mib uint64) *logv1.Error {
 	if mib < minVolumeMiB || mib > maxDiskMiB {
-		return invalidField(field+".size_mib", text.SizeOutOfRange, mib, minVolumeMiB, maxDiskMiB)
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, mib, minVolumeMiB, maxDiskMiB)
 	}
 	return nil
 }
 
-func checkDataVolume(field string, d *logv1.DataVolume) *logv1.Error {
+func checkDataDisk(field string, d *blixardv1.NixosDisk) *logv1.Error {
 	p := d.GetPath()
 	if strings.HasPrefix(p, "/") {
 		if err := checkPath(field+".path", p); err != nil {
@@ -210,16 +223,16 @@ func checkDataVolume(field string, d *logv1.DataVolume) *logv1.Error {
 			return invalidField(field+".path", text.RootImageReserved)
 		}
 	}
-	if d.GetSizeMib() == 0 {
+	if d.SizeMiB() == 0 {
 		if !strings.HasPrefix(p, "/") {
-			return invalidField(field+".size_mib", text.VolumeSizeMissing)
+			return invalidField(field+".size_bytes", text.VolumeSizeMissing)
 		}
 		return nil
 	}
 	if d.GetReadOnly() {
 		return invalidField(field+".read_only", text.ReadOnlyBlankVolume)
 	}
-	return checkVolumeSize(field, d.GetSizeMib())
+	return checkVolumeSize(field, d.SizeMiB())
 }
 
 func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
@@ -254,7 +267,7 @@ func checkPath(field, p string) *logv1.Error {
 	return nil
 }
 
-func checkModules(field string, n *logv1.Nixos) *logv1.Error {
+func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 	if c := len(n.GetModules()); c > maxModules {
 		return invalidField(field+".modules", text.TooMany, c, maxModules)
 	}
@@ -262,7 +275,7 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 	for i, m := range n.GetModules() {
 		at := fmt.Sprintf("%s.modules[%d]", field, i)
 		switch src := m.GetSource().(type) {
-		case *logv1.NixosModule_Inline:
+		case *blixardv1.NixosModule_Inline:
 			at += ".inline"
 			if strings.TrimSpace(src.Inline) == "" {
 				return invalidField(at, text.ModuleEmpty)
@@ -273,11 +286,11 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 			if total += len(src.Inline); total > maxInlineBytes {
 				return invalidField(field+".modules", text.InlineModulesTooLarge)
 			}
-		case *logv1.NixosModule_File:
+		case *blixardv1.NixosModule_File:
 			if err := checkPacked(at+".file", src.File, maxModuleBytes); err != nil {
 				return err
 			}
-		case *logv1.NixosModule_FlakePart:
+		case *blixardv1.NixosModule_FlakePart:
 			if err := checkModuleName(at+".flake_part", src.FlakePart); err != nil {
 				return err
 			}
@@ -309,7 +322,7 @@ func checkModuleName(field, name string) *logv1.Error {
 	return nil
 }
 
-func checkKernel(field string, k *logv1.Kernel) *logv1.Error {
+func checkKernel(field string, k *blixardv1.Kernel) *logv1.Error {
 	if p := k.GetPackage(); p != "" {
 		if err := checkAttribute(field+".package", p); err != nil {
 			return err
@@ -332,7 +345,7 @@ func checkKernel(field string, k *logv1.Kernel) *logv1.Error {
 	return nil
 }
 
-func checkFlake(s *logv1.VMSpec) *logv1.Error {
+func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.flake"
 	f := s.GetFlake()
 	if a := f.GetAttribute(); a != "" {
@@ -347,11 +360,11 @@ func checkFlake(s *logv1.VMSpec) *logv1.Error {
 		return invalidField(field+".store_path", text.PathInvalid, p)
 	}
 	switch from := f.GetFrom().(type) {
-	case *logv1.Flake_Closure:
+	case *blixardv1.Flake_Closure:
 		return checkPacked(field+".closure", from.Closure, maxBlobBytes)
-	case *logv1.Flake_Ref:
+	case *blixardv1.Flake_Ref:
 		return checkFlakeRef(field+".ref", from.Ref)
-	case *logv1.Flake_Packed:
+	case *blixardv1.Flake_Packed:
 		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
 	}
 	return invalidField(field, text.FlakeMissing)
@@ -381,12 +394,12 @@ func checkAttribute(field, attribute string) *logv1.Error {
 	return nil
 }
 
-func checkPacked(field string, a *logv1.Artifact, most uint64) *logv1.Error {
-	if err := ValidateArtifact(field, a.GetDigest(), a.GetSize()); err != nil {
+func checkPacked(field string, a *blixardv1.ImageRef, most uint64) *logv1.Error {
+	if err := ValidateArtifact(field, a.GetDigest(), a.GetSizeBytes()); err != nil {
 		return err
 	}
-	if a.GetSize() > most {
-		return invalidField(field+".size", text.TextTooLong, a.GetSize(), most)
+	if a.GetSizeBytes() > most {
+		return invalidField(field+".size_bytes", text.TextTooLong, a.GetSizeBytes(), most)
 	}
 	return nil
 }
@@ -413,22 +426,22 @@ func pathRune(r rune) bool { return wordRune(r) || strings.ContainsRune("./+@", 
 const nixosStopGraceMs = 150_000
 
 // CompleteNixos sets the defaults that are special to NixOS VMs, and the values that a flake decides.
-func CompleteNixos(spec *logv1.VMSpec) {
-	if NixBuilt(spec) && spec.StopGraceMs == 0 {
-		spec.StopGraceMs = nixosStopGraceMs
+func CompleteNixos(spec *blixardv1.VMSpec) {
+	if NixBuilt(spec) && spec.StopGraceMs() == 0 {
+		spec.StopGrace = blixardv1.Milliseconds(nixosStopGraceMs)
 	}
 	if c := spec.GetFlake().GetConfig(); c != nil {
-		spec.Hypervisor, spec.Vcpus, spec.MemoryMib = c.Hypervisor, c.Vcpus, c.MemoryMib
+		spec.Hypervisor, spec.Vcpus, spec.MemoryBytes = c.Hypervisor, c.Vcpus, c.MemoryBytes
 	}
-	if spec.GetNixos() != nil && spec.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
-		spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	if spec.GetNixos() != nil && spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	}
 }
 
 // NixosDiskMiB returns the total size of a NixOS system's volumes.
-func NixosDiskMiB(n *logv1.Nixos) (mib uint64) {
-	for _, v := range n.GetVolumes() {
-		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
+func NixosDiskMiB(n *blixardv1.Nixos) (mib uint64) {
+	for _, v := range n.GetDisks() {
+		mib += v.SizeMiB()
 	}
 	return mib
 }
@@ -461,7 +474,7 @@ func ValidatePins(p *logv1.Pins) *logv1.Error {
 }
 
 // NixBuilt reports whether Nix builds the VM, from a spec or a flake.
-func NixBuilt(spec *logv1.VMSpec) bool { return spec.GetNixos() != nil || spec.GetFlake() != nil }
+func NixBuilt(spec *blixardv1.VMSpec) bool { return spec.GetNixos() != nil || spec.GetFlake() != nil }
 
 const maxPrebuild = 16
 
@@ -474,7 +487,7 @@ func CheckPrebuild(n uint32) *logv1.Error {
 }
 
 // MayOutliveShim reports whether a VM is a program that can fork, on a host that can't contain its children.
-func MayOutliveShim(spec *logv1.VMSpec, host *logv1.HostFacts) bool {
+func MayOutliveShim(spec *blixardv1.VMSpec, host *logv1.HostFacts) bool {
 	return (spec.GetProcess() != nil || NixBuilt(spec)) && !host.GetHoldsForks()
 }
 
@@ -493,8 +506,8 @@ func WhyNixNotLive(vm *logv1.VM) (why, advice string) {
 	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
 		return text.UsesHostPath.With(paths[0]), ""
 	}
-	for _, v := range vm.Spec.GetNixos().GetVolumes() {
-		if p := v.GetData().GetPath(); strings.HasPrefix(p, "/") {
+	for _, v := range vm.Spec.GetNixos().GetDisks() {
+		if p := v.GetPath(); strings.HasPrefix(p, "/") {
 			return text.VolumeIsHostFile.With(p), ""
 		}
 	}

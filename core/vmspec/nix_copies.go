@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -15,18 +16,18 @@ import (
 const maxImageName = 64
 
 // nixVolumes returns the volumes that the runner of a spec creates in its VM's directory.
-func nixVolumes(spec *logv1.VMSpec) []*logv1.MicrovmVolume {
+func nixVolumes(spec *blixardv1.VMSpec) []*blixardv1.MicrovmVolume {
 	list := spec.GetFlake().GetConfig().GetVolumes()
-	for _, v := range spec.GetNixos().GetVolumes() {
+	for _, v := range spec.GetNixos().GetDisks() {
 		if !path.IsAbs(ImageOf(v)) {
-			list = append(list, &logv1.MicrovmVolume{Image: ImageOf(v), SizeMib: v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()})
+			list = append(list, &blixardv1.MicrovmVolume{Image: ImageOf(v), SizeBytes: v.GetSizeBytes()})
 		}
 	}
 	return list
 }
 
 // checkNixCopies checks that all data of a VM that Nix builds is in volumes which can have copies.
-func checkNixCopies(s *logv1.VMSpec) *logv1.Error {
+func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.copies"
 	c, volumes, total := s.GetFlake().GetConfig(), nixVolumes(s), uint64(0)
 	other := slices.Concat(c.GetOtherStorage(), c.GetHostVolumes(), c.GetPciDevices())
@@ -35,23 +36,23 @@ func checkNixCopies(s *logv1.VMSpec) *logv1.Error {
 	}
 	for i, v := range volumes {
 		name := v.GetImage()
-		switch total += v.GetSizeMib(); {
-		case v.GetSizeMib() > MaxReplicatedMiB:
+		switch total += v.SizeMiB(); {
+		case v.SizeMiB() > MaxReplicatedMiB:
 			return invalidField(field, text.CopiesTooLarge)
-		case name == "" || len(name) > maxImageName || name[0] == '.' || name[0] == '-' || name == Directory || v.SizeMib == 0,
+		case name == "" || len(name) > maxImageName || name[0] == '.' || name[0] == '-' || name == Directory || v.SizeMiB() == 0,
 			!consistsOf(name, func(r rune) bool { return wordRune(r) || r == '.' }),
-			slices.ContainsFunc(volumes[:i], func(o *logv1.MicrovmVolume) bool { return o.Image == name }):
+			slices.ContainsFunc(volumes[:i], func(o *blixardv1.MicrovmVolume) bool { return o.Image == name }):
 			return invalidField(field, text.CopiesOfImageName, name)
 		}
 	}
 	switch {
-	case slices.ContainsFunc(s.GetNixos().GetShares(), func(share *logv1.Share) bool { return !bootspec.SharesStore(share) }):
+	case slices.ContainsFunc(s.NixosShares(), func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }):
 		return invalidField(field, text.CopiesWithShares)
 	case len(other) > 0:
 		return invalidField(field, text.CopiesOfOtherStorage, other[0])
 	case len(volumes) > maxVolumes:
 		return invalidField(field, text.TooMany, len(volumes), maxVolumes)
-	case s.GetFlake() != nil && (c == nil || c.DiskMib != total):
+	case s.GetFlake() != nil && (c == nil || c.DiskMiB() != total):
 		return invalidField(field, text.CopiesNeedConfig)
 	case s.GetFlake() != nil && len(volumes) == 0:
 		return invalidField(field, text.CopiesNeedVolume)
@@ -60,18 +61,18 @@ func checkNixCopies(s *logv1.VMSpec) *logv1.Error {
 }
 
 // PlainNixMiB returns the size of the volumes that a runner keeps in its VM's directory.
-func PlainNixMiB(spec *logv1.VMSpec) uint64 {
+func PlainNixMiB(spec *blixardv1.VMSpec) uint64 {
 	if len(spec.GetVolumes()) > 0 {
 		return 0
 	}
-	return NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
+	return NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().DiskMiB()
 }
 
 // NeedsDiskFiles reports whether the host of a VM must show replicated volumes as files, whatever the hypervisor is.
-func NeedsDiskFiles(spec *logv1.VMSpec) bool { return NixBuilt(spec) && len(spec.Volumes) > 0 }
+func NeedsDiskFiles(spec *blixardv1.VMSpec) bool { return NixBuilt(spec) && len(spec.Volumes) > 0 }
 
 // SameMounts reports whether two specs mount the same volumes. A host opens those of the newest spec, so it can start
 // an earlier one only in this case.
-func SameMounts(a, b *logv1.VMSpec) bool {
-	return slices.EqualFunc(a.Volumes, b.Volumes, func(x, y *logv1.VolumeMount) bool { return x.Volume == y.Volume })
+func SameMounts(a, b *blixardv1.VMSpec) bool {
+	return slices.EqualFunc(a.Volumes, b.Volumes, func(x, y *blixardv1.VolumeMount) bool { return x.Volume == y.Volume })
 }

@@ -8,20 +8,20 @@ import (
 )
 
 func TestOnlyVolumesInTheDirectoryOfANixVMCanHaveCopies(t *testing.T) {
-	const config = `copies: 2 flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_mib: 512 %s}}`
+	const config = `copies: 2 flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_bytes: 512MiB %s}}`
 	f := vmForm(t, ".copies", config)
-	f.wantValid(`disk_mib: 20 volumes {image: "var_lib-1.img" size_mib: 20} host_paths: "/run/secrets/token"`)
+	f.wantValid(`disk_bytes: 20MiB volumes {image: "var_lib-1.img" size_bytes: 20MiB} host_paths: "/run/secrets/token"`)
 	f.wantError("", text.CopiesNeedVolume)
-	f.wantError("disk_mib: 20", text.CopiesNeedConfig)
+	f.wantError("disk_bytes: 20MiB", text.CopiesNeedConfig)
 	f.wantError(`other_storage: "mail"`, text.CopiesOfOtherStorage, "mail")
-	f.wantError(`disk_mib: 4194305 volumes {image: "a" size_mib: 4194305}`, text.CopiesTooLarge)
-	f.subForm("", `disk_mib: 2 volumes {image: "a" size_mib: 1} volumes {image: %q size_mib: 1}`).
+	f.wantError(`disk_bytes: 4194305MiB volumes {image: "a" size_bytes: 4194305MiB}`, text.CopiesTooLarge)
+	f.subForm("", `disk_bytes: 2MiB volumes {image: "a" size_bytes: 1MiB} volumes {image: %q size_bytes: 1MiB}`).
 		wantInvalid(text.CopiesOfImageName, "", "a", "../b", "b/c", "-b", "b+", Directory, textOfSize(65))
 
 	f = vmForm(t, ".copies", "copies: 2 %s")
-	f.wantValid(`nixos {volumes {root {size_mib: 20}} shares {tag: "store" source: "/nix/store" mount_point: "/nix/.ro-store" read_only: true}}`)
-	f.wantError(`nixos {shares {tag: "store" source: "/nix/store" mount_point: "/nix/.ro-store"}}`, text.CopiesWithShares)
-	f.wantError(`nixos {volumes {data {path: "/srv/a.img"}}}`, text.CopiesOfOtherStorage, "/srv/a.img")
+	f.wantValid(`nixos {disks {mount_point: '/' size_bytes: 20MiB}} shares {tag: "store" source: "/nix/store" mount_point: "/nix/.ro-store" read_only: true}`)
+	f.wantError(`nixos {} shares {tag: "store" source: "/nix/store" mount_point: "/nix/.ro-store"}`, text.CopiesWithShares)
+	f.wantError(`nixos {disks {path: "/srv/a.img"}}`, text.CopiesOfOtherStorage, "/srv/a.img")
 	f.wantError(flake, text.CopiesNeedConfig)
 	f.wantError(process, text.CopiesOfProcess)
 	wantEqual(t, ValidateTakeOver(parseSpec(t, flake+"copies: 2"), "/srv/web"), invalidField("take_over", text.TakeOverWithCopies))
@@ -29,7 +29,7 @@ func TestOnlyVolumesInTheDirectoryOfANixVMCanHaveCopies(t *testing.T) {
 
 func TestNixVMWithOneCopyMountsTheVolumeThatItHadDropped(t *testing.T) {
 	vm := &logv1.VM{Name: "db", Uid: "1-2", Spec: parseSpec(t, "copies: 1 nixos {}")}
-	next := parseSpec(t, `nixos {volumes {root {size_mib: 20}} volumes {data {path: "a.img" size_mib: 30}}}`)
+	next := parseSpec(t, `nixos {disks {mount_point: '/' size_bytes: 20MiB} disks {path: "a.img" size_bytes: 30MiB}}`)
 	for kept, want := range map[string][]string{"db.a.img.1-2": nil, "": {RootImage, "a.img"}} {
 		spec, err := WithOwnMounts(next, vm, func(name string) *logv1.ClusterVolume { return map[string]*logv1.ClusterVolume{kept: {}}[name] })
 		wantEqual(t, err, nil)

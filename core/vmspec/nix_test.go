@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -18,53 +18,54 @@ func (f form) wantPacked(most uint64) {
 	f.t.Helper()
 	f.wantArtifact()
 	f.wantValid(fileOfSize(most))
-	f.atField(".size").wantError(fileOfSize(most+1), text.TextTooLong, most+1, most)
+	f.atField(".size_bytes").wantError(fileOfSize(most+1), text.TextTooLong, most+1, most)
 }
 
 func TestNixosRespectsLimitsOfQEMU(t *testing.T) {
 	devices := func(n int) string {
-		return "nixos {" + repeatItem(n-8, `volumes {data {path: "/#"}}`) + repeatItem(8, "networks {tap {}}") + "}"
+		return "nixos {" + repeatItem(n-8, `disks {path: "/#"}`) + "}" + repeatItem(8, "interfaces {tap {}}")
 	}
 	f := vmForm(t, "", "%s")
-	f.wantValid(nixos+"memory_mib: 2048", qemu+nixos+"memory_mib: 2049", devices(21), qemu+devices(20))
-	f.atField(".memory_mib").wantError(qemu+nixos+"memory_mib: 2048", text.QEMUHangsAt2048)
+	f.wantValid(nixos+"memory_bytes: 2048MiB", qemu+nixos+"memory_bytes: 2049MiB", devices(21), qemu+devices(20))
+	f.atField(".memory_bytes").wantError(qemu+nixos+"memory_bytes: 2048MiB", text.QEMUHangsAt2048)
 	f.atField(".nixos").wantError(qemu+devices(21), text.QEMUTooManyDevices)
 	nixosForm(t, ".vsock_cid", "vsock_cid: %d").wantRange(text.OutOfRange, 3, 4294967294)
 }
 
 func TestNixosInterfacesAreUnique(t *testing.T) {
 	const mac = "02:00:00:00:00:0a"
-	f := nixosForm(t, ".networks", "%s")
-	f.wantAtMost(8, `networks {tap {id: "tap#" bridge: "br0" mac: "02:00:00:00:00:0#"}}`)
-	f.atField("[1].user").wantError(repeatItem(2, "networks {user {}}"), text.SecondUserNetwork)
-	f = f.subForm("[1]", `networks {tap {id: "first" mac: "`+mac+`"}} networks {%s}`)
-	f.wantError("", text.NetworkKindMissing)
-	f.atField(".tap.id").wantError(`tap {id: "first"}`, text.Duplicate, "first")
-	for _, field := range []string{"id", "bridge"} {
+	f := vmForm(t, ".interfaces", qemu+nixos+"%s")
+	f.wantAtMost(8, `interfaces {tap {name: "tap#" bridge: "br0"} mac: "02:00:00:00:00:0#"}`)
+	f.atField("[1].user").wantError(repeatItem(2, "interfaces {user {}}"), text.SecondUserNetwork)
+	f = f.subForm("[1]", `interfaces {tap {name: "first"} mac: "`+mac+`"} interfaces {%s}`)
+	f.wantError(`tap {} address: "10.0.0.1"`, text.NixosInterfaceHasOnlyMAC)
+	f.atField(".tap.name").wantError(`tap {name: "first"}`, text.Duplicate, "first")
+	for _, field := range []string{"name", "bridge"} {
 		f.subForm(".tap."+field, "tap {"+field+": %q}").wantSyntax(text.InterfaceNameInvalid, `(\w[\w-]*)?`, 15, "tap")
 	}
 	for _, kind := range []string{"tap", "user"} {
-		f := f.subForm("."+kind+".mac", kind+" {mac: %q}")
+		f := f.subForm(".mac", kind+" {} mac: %q")
 		f.wantInvalid(text.MACInvalid, "01:00:00:00:00:01")
 		f.wantError(strings.ToUpper(mac), text.Duplicate, mac)
 	}
 }
 
 func TestNixosVolumesHaveOwnImages(t *testing.T) {
-	const root = "volumes {root {size_mib: 16}} "
-	f := nixosForm(t, ".volumes", "%s")
-	f.wantAtMost(16, `volumes {data {path: "/#" read_only: true}}`)
-	f.wantError(root+`volumes {data {path: "a.img" size_mib: 67108849}}`, text.DisksTooLarge, mibIn64TiB+1)
-	f.atField("[0]").wantError("volumes {}", text.VolumeKindMissing)
-	f.atField("[1].root").wantError(root+root, text.SecondRootVolume)
-	f.subForm("[0].root.size_mib", "volumes {root {size_mib: %d}}").wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
-	f.atField("[0].root.size_mib").wantError("volumes {root {}}", text.SizeOutOfRange, 0, 16, mibIn64TiB)
+	const root = "disks {mount_point: '/' size_bytes: 16MiB} "
+	f := nixosForm(t, ".disks", "%s")
+	f.wantAtMost(16, `disks {path: "/#" read_only: true}`)
+	f.wantError(root+`disks {path: "a.img" size_bytes: 67108849MiB}`, text.DisksTooLarge, mibIn64TiB+1)
+	f.atField("[0]").wantError(`disks {mount_point: "/" path: "a.img"}`, text.RootDiskInvalid)
+	f.atField("[0]").wantError(`disks {mount_point: "/" read_only: true}`, text.RootDiskInvalid)
+	f.atField("[1]").wantError(root+root, text.SecondRootVolume)
+	f.subForm("[0].size_bytes", "disks {mount_point: '/' size_bytes: %dMiB}").wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
+	f.atField("[0].size_bytes").wantError("disks {mount_point: '/'}", text.SizeOutOfRange, 0, 16, mibIn64TiB)
 
-	f = f.subForm("[1].data", `volumes {data {path: "/first"}} volumes {data {%s}}`)
-	f.subForm(".size_mib", `path: "db.img" size_mib: %d`).wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
-	f.atField(".size_mib").wantError(`path: "db.img"`, text.VolumeSizeMissing)
-	f.atField(".read_only").wantError(`path: "db.img" size_mib: 16 read_only: true`, text.ReadOnlyBlankVolume)
-	name := f.subForm(".path", "size_mib: 16 path: %q")
+	f = f.subForm("[1]", `disks {path: "/first"} disks {%s}`)
+	f.subForm(".size_bytes", `path: "db.img" size_bytes: %dMiB`).wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
+	f.atField(".size_bytes").wantError(`path: "db.img"`, text.VolumeSizeMissing)
+	f.atField(".read_only").wantError(`path: "db.img" size_bytes: 16MiB read_only: true`, text.ReadOnlyBlankVolume)
+	name := f.subForm(".path", "size_bytes: 16MiB path: %q")
 	name.wantSyntax(text.VolumeImageInvalid, `[\w+@/][\w.+@-]*\.img`, 64, "db.img")
 	name.wantInvalid(text.PathInvalid, "/a/../b", "/a,readonly=on", "/a'$(x)")
 	name.wantInvalid(text.Duplicate, "/first")
@@ -72,7 +73,8 @@ func TestNixosVolumesHaveOwnImages(t *testing.T) {
 }
 
 func TestNixosSharesNeedMountPoints(t *testing.T) {
-	f := nixosForm(t, ".shares", "%s")
+	f := vmForm(t, ".shares", nixos+"%s")
+	f.atField("[0].user").wantError(`shares {tag: "t" source: "/srv" mount_point: "/a" user: "1000"}`, text.ShareUserInvalid, "1000")
 	f.wantAtMost(16, `shares {tag: "t#" source: "/srv" mount_point: "/#"}`)
 	f.atField("[1].tag").wantError(repeatItem(2, `shares {tag: "t" source: "/srv" mount_point: "/#"}`), text.Duplicate, "t")
 	f.atField("[0].mount_point").wantError(`shares {tag: "t" source: "/srv"}`, text.PathInvalid, "")
@@ -80,19 +82,21 @@ func TestNixosSharesNeedMountPoints(t *testing.T) {
 
 func TestMountPointsAreUniqueAndNotReserved(t *testing.T) {
 	const (
-		data   = `volumes {data {path: "/a" mount_point: "/taken"}} `
+		data   = `disks {path: "/a" mount_point: "/taken"} `
 		volume = container + `volumes {volume: "a" mount_point: "/taken"} `
 		share  = `shares {tag: "t" source: "/srv" mount_point: %q}`
 	)
 	for _, f := range []form{
-		nixosForm(t, ".volumes[1].data", data+`volumes {data {path: "/b" mount_point: %q}}`),
-		nixosForm(t, ".shares[0]", data+share),
+		nixosForm(t, ".disks[1]", data+`disks {path: "/b" mount_point: %q}`),
+		vmForm(t, ".shares[0]", "nixos {"+data+"}"+share),
 		vmForm(t, ".volumes[1]", volume+`volumes {volume: "b" mount_point: %q}`),
 		vmForm(t, ".shares[0]", volume+share),
 	} {
 		f = f.atField(".mount_point")
 		f.wantValid("/a", "/taken/b", "/devel", "/s")
-		f.wantError("/", text.MountPointIsRoot)
+		if !strings.HasPrefix(f.field, "spec.nixos.disks") { // there, / selects the root disk
+			f.wantError("/", text.MountPointIsRoot)
+		}
 		f.wantInvalid(text.PathInvalid, "data")
 		f.wantInvalid(text.MountPointReserved, "/proc", "/sys/fs", "/dev")
 		f.wantInvalid(text.MountPointTaken, "/taken")
@@ -172,11 +176,11 @@ func TestPinsMayBeLocalDirectories(t *testing.T) {
 }
 
 func TestCompleteNixosAddsDefaults(t *testing.T) {
-	const grace = " stop_grace_ms: 150000"
+	const grace = " stop_grace: 150000ms"
 	for spec, added := range map[string]string{
-		image: "", flake: grace, nixos + qemu: grace, flake + " stop_grace_ms: 7": "",
+		image: "", flake: grace, nixos + qemu: grace, flake + " stop_grace: 7ms": "",
 		nixos:           "hypervisor: HYPERVISOR_CLOUD_HYPERVISOR" + grace,
-		configuredFlake: qemu + "vcpus: 2 memory_mib: 512" + grace,
+		configuredFlake: qemu + "vcpus: 2 memory_bytes: 512MiB" + grace,
 	} {
 		got := parseSpec(t, spec)
 		CompleteNixos(got)
@@ -185,18 +189,53 @@ func TestCompleteNixosAddsDefaults(t *testing.T) {
 }
 
 func TestNixosDiskIsSumOfVolumes(t *testing.T) {
-	wantEqual(t, NixosDiskMiB(parseText[*logv1.Nixos](t, "volumes: [{root {size_mib: 100}}, {data {size_mib: 20}}]")), 120)
+	wantEqual(t, NixosDiskMiB(parseText[*blixardv1.Nixos](t, "disks: [{size_bytes: 100MiB}, {size_bytes: 20MiB}]")), 120)
 }
 
 func TestNixArtifactsAreUploadedFiles(t *testing.T) {
 	for spec, want := range map[string][]uint64{
-		flake: nil, "flake {packed {size: 3}}": {3}, "flake {closure {size: 4}}": {4},
-		`nixos {modules: [{file {size: 5}}, {inline: "{ }"}, {file {size: 6}}]}`: {5, 6},
+		flake: nil, "flake {packed {size_bytes: 3}}": {3}, "flake {closure {size_bytes: 4}}": {4},
+		`nixos {modules: [{file {size_bytes: 5}}, {inline: "{ }"}, {file {size_bytes: 6}}]}`: {5, 6},
 	} {
 		var sizes []uint64
 		for _, a := range bootspec.NixArtifacts(parseSpec(t, spec)) {
-			sizes = append(sizes, a.Size)
+			sizes = append(sizes, a.SizeBytes)
 		}
 		wantEqual(t, sizes, want)
+	}
+}
+
+func TestOnlyNixosHasTapAndUserInterfaces(t *testing.T) {
+	for _, source := range []string{image, container, process, flake} {
+		f := vmForm(t, ".interfaces[0]", source+"interfaces {%s}")
+		f.atField(".tap").wantError("tap {}", text.TapNeedsNixos)
+		f.atField(".user").wantError("user {}", text.UserNetworkNeedsNixos)
+	}
+}
+
+func TestBuiltInInterfacesAreKeptAndComeFirst(t *testing.T) {
+	for written, effective := range map[string]string{
+		`interfaces: [{}, {tap {}}]`:                `interfaces: [{tap {}}, {network: "default"}]`,
+		`interfaces: [{network: "none"}, {tap {}}]`: `interfaces {tap {}}`,
+	} {
+		spec := parseSpec(t, nixos+written)
+		CompleteInterfaces(spec, nil)
+		wantEqual(t, spec, parseSpec(t, nixos+effective))
+	}
+}
+
+func TestOnlyBuiltInDevicesNeedAnotherBuild(t *testing.T) {
+	for _, c := range []struct {
+		name, source, added string
+		isSame              bool
+	}{
+		{"tap", nixos, "interfaces {tap {}}", false},
+		{"share of NixOS", nixos, "shares {}", false},
+		{"interface on a network", nixos, "interfaces {}", true},
+		{"share of an image", image, "shares {}", true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			wantEqual(t, SameBuild(parseSpec(t, c.source), parseSpec(t, c.source+c.added)), c.isSame)
+		})
 	}
 }

@@ -9,18 +9,19 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // ProtocolOf returns the protocol of a forwarded port (default TCP).
-func ProtocolOf(p *logv1.PortForward) logv1.Protocol {
-	return max(p.Protocol, logv1.Protocol_PROTOCOL_TCP)
+func ProtocolOf(p *blixardv1.PortForward) blixardv1.Protocol {
+	return max(p.Protocol, blixardv1.Protocol_PROTOCOL_TCP)
 }
 
 // PortNumber returns one number for protocol and port, as a key.
 func PortNumber(p *logv1.HostPort) uint32 { return uint32(p.Protocol)<<16 | p.Port }
 
 // HostPorts returns the ports of the hosts that p forwards, with the defaults filled in.
-func HostPorts(p *logv1.PortForward) *logv1.PortRange {
+func HostPorts(p *blixardv1.PortForward) *logv1.PortRange {
 	return &logv1.PortRange{Port: p.HostPort, Count: max(p.Count, 1), Protocol: ProtocolOf(p)}
 }
 
@@ -35,7 +36,7 @@ func FormatPorts(ranges ...*logv1.PortRange) string {
 		if r.Count > 1 {
 			ports += fmt.Sprint("-", LastPort(r))
 		}
-		if r.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		if r.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 			protocol = "udp"
 		}
 		list = append(list, ports+"/"+protocol)
@@ -44,7 +45,7 @@ func FormatPorts(ranges ...*logv1.PortRange) string {
 }
 
 // ForwardsOverlap reports whether a packet can match both of two valid forwards.
-func ForwardsOverlap(a, b *logv1.PortForward) bool {
+func ForwardsOverlap(a, b *blixardv1.PortForward) bool {
 	if ProtocolOf(a) != ProtocolOf(b) || a.HostPort > LastPort(HostPorts(b)) || b.HostPort > LastPort(HostPorts(a)) {
 		return false
 	}
@@ -74,13 +75,13 @@ func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
 	if most := math.MaxUint16 - r.Port + 1; r.Count > most {
 		return invalidField(field+".count", text.OutOfRange, r.Count, 1, most)
 	}
-	if _, known := logv1.Protocol_name[int32(r.Protocol)]; !known {
+	if _, known := blixardv1.Protocol_name[int32(r.Protocol)]; !known {
 		return invalidField(field+".protocol", text.Unknown, r.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
 	}
 	return nil
 }
 
-func checkPort(field string, p *logv1.PortForward) *logv1.Error {
+func checkPort(field string, p *blixardv1.PortForward) *logv1.Error {
 	if err := cmp.Or(
 		checkRange(field, "host_port", &logv1.PortRange{Port: p.GetHostPort(), Count: p.GetCount(), Protocol: p.GetProtocol()}),
 		checkRange(field, "guest_port", &logv1.PortRange{Port: p.GetGuestPort(), Count: p.GetCount()}),

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -35,10 +36,10 @@ func ValidateSecret(name string, size int) *logv1.Error {
 }
 
 // checkVariables checks the variables that a user has written. A secret may replace a variable of an image.
-func checkVariables(s *logv1.VMSpec) *logv1.Error {
-	field, env := "spec.image.program.env", s.GetImage().GetProgram().GetEnv()
-	if c := s.GetContainer(); c != nil {
-		field, env = "spec.container.env", c.Env
+func checkVariables(s *blixardv1.VMSpec) *logv1.Error {
+	field, env := "spec.boot.program.env", s.GetBoot().GetProgram().GetEnv()
+	if c := s.GetImage(); c != nil {
+		field, env = "spec.image.env", c.Env
 	} else if p := s.GetProcess(); p != nil {
 		field, env = "spec.process.env", p.Env
 	}
@@ -48,14 +49,14 @@ func checkVariables(s *logv1.VMSpec) *logv1.Error {
 		}
 	}
 	for i, m := range s.GetSecrets() {
-		if _, isSet := s.GetContainer().GetEnv()[m.GetVariable()]; isSet && m.GetVariable() != "" {
+		if _, isSet := s.GetImage().GetEnv()[m.GetVariable()]; isSet && m.GetVariable() != "" {
 			return invalidField(fmt.Sprintf("spec.secrets[%d].variable", i), text.SecretVariableIsSet, m.Variable)
 		}
 	}
 	return nil
 }
 
-func checkSecrets(s *logv1.VMSpec) *logv1.Error {
+func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.secrets"
 	switch n := len(s.GetSecrets()); {
 	case n == 0:
@@ -76,15 +77,15 @@ func checkSecrets(s *logv1.VMSpec) *logv1.Error {
 		if m.Variable == "" {
 			check, hasFiles = checkSecretFile, true
 		}
-		if err := check(at, m, s.Secrets[:i], s.GetImage().GetProgram() != nil); err != nil {
+		if err := check(at, m, s.Secrets[:i], s.GetBoot().GetProgram() != nil); err != nil {
 			return err
 		}
 	}
-	points := slices.Clone(s.GetImage().GetProgram().GetFilePaths())
+	points := slices.Clone(s.GetBoot().GetProgram().GetFilePaths())
 	for _, v := range s.Volumes {
 		points = append(points, v.GetMountPoint())
 	}
-	for _, share := range slices.Concat(s.Shares, s.GetNixos().GetShares()) {
+	for _, share := range slices.Concat(s.AttachedShares(), s.NixosShares()) {
 		points = append(points, share.GetMountPoint())
 	}
 	if i := slices.IndexFunc(points, func(p string) bool { return isWithin(p, bootspec.SecretsDir) }); i >= 0 && hasFiles {
@@ -93,7 +94,7 @@ func checkSecrets(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func checkSecretVariable(field string, m *logv1.SecretMount, earlier []*logv1.SecretMount, hasProgram bool) *logv1.Error {
+func checkSecretVariable(field string, m *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
 	switch name := m.Variable; {
 	case !hasProgram:
 		return invalidField(field+".variable", text.SecretVariableNeedsProgram)
@@ -101,15 +102,15 @@ func checkSecretVariable(field string, m *logv1.SecretMount, earlier []*logv1.Se
 		return invalidField(field, text.SecretVariableHasFile)
 	case len(name) > maxSecretTarget || !consistsOf(name, func(r rune) bool { return r > ' ' && r < 0x7f && r != '=' }):
 		return invalidField(field+".variable", text.VariableNameInvalid, name)
-	case slices.ContainsFunc(earlier, func(o *logv1.SecretMount) bool { return o.Variable == name }):
+	case slices.ContainsFunc(earlier, func(o *blixardv1.SecretMount) bool { return o.Variable == name }):
 		return invalidField(field+".variable", text.Duplicate, name)
 	}
 	return nil
 }
 
-func checkSecretFile(field string, m *logv1.SecretMount, earlier []*logv1.SecretMount, hasProgram bool) *logv1.Error {
+func checkSecretFile(field string, m *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
 	file := bootspec.SecretPath(m)
-	collides := func(o *logv1.SecretMount) bool {
+	collides := func(o *blixardv1.SecretMount) bool {
 		other := bootspec.SecretPath(o)
 		return other != "" && (isWithin(file, other) || isWithin(other, file))
 	}

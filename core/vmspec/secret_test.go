@@ -3,13 +3,14 @@ package vmspec
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/text"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"google.golang.org/protobuf/encoding/prototext"
+
+	"github.com/blixard/blixard/core/text"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
-	const container, key = `container {reference: "db" env {key: "SET" value: "1"}} `, ` secrets {secret: "key"} `
+	const container, key = `image {reference: "db" env {key: "SET" value: "1"}} `, ` secrets {secret: "key"} `
 	for _, c := range []struct {
 		spec, field string
 		refusal     *text.Template
@@ -31,11 +32,11 @@ func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
 		{container + `secrets {secret: "a" variable: "A"} secrets {secret: "b" variable: "A"}`, "spec.secrets[1].variable", text.Duplicate},
 		{nixos + `secrets {secret: "a" variable: "A"}`, "spec.secrets[0].variable", text.SecretVariableNeedsProgram},
 		{nixos + `secrets {secret: "a" path: "/etc/a"}`, "spec.secrets[0].path", text.SecretPathNeedsProgram},
-		{`container {reference: "db" env {key: "A" value: "(hidden)"}}`, "spec.container.env", text.ValueHidden},
+		{`image {reference: "db" env {key: "A" value: "(hidden)"}}`, "spec.image.env", text.ValueHidden},
 		{`process {argv: "/bin/true" env {key: "A" value: "(hidden)"}}`, "spec.process.env", text.ValueHidden},
-		{`image {program {env {key: "A" value: "(hidden)"}}}`, "spec.image.program.env", text.ValueHidden},
+		{`boot {program {env {key: "A" value: "(hidden)"}}}`, "spec.boot.program.env", text.ValueHidden},
 	} {
-		spec := &logv1.VMSpec{}
+		spec := &blixardv1.VMSpec{}
 		if err := prototext.Unmarshal([]byte(c.spec), spec); err != nil {
 			t.Fatal(err)
 		}

@@ -5,22 +5,22 @@ import (
 	"path"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const maxImageShares = 8
 
 // checkShares checks the shares of an image VM. checkMounts checks those of a NixOS system.
-func checkShares(s *logv1.VMSpec) *logv1.Error {
-	list := s.GetShares()
+func checkShares(s *blixardv1.VMSpec) *logv1.Error {
+	list := s.AttachedShares()
 	const field = "spec.shares"
 	switch {
 	case len(list) == 0:
 		return nil
-	case s.GetImage() == nil:
+	case s.GetBoot() == nil:
 		return invalidField(field, text.SharesNeedImage)
 	case len(list) > maxImageShares:
 		return invalidField(field, text.TooMany, len(list), maxImageShares)
@@ -36,7 +36,7 @@ func checkShares(s *logv1.VMSpec) *logv1.Error {
 }
 
 // checkShare checks one share, and adds its tag to tags, which must not contain it yet.
-func checkShare(at string, sh *logv1.Share, tags map[string]bool) *logv1.Error {
+func checkShare(at string, sh *blixardv1.Share, tags map[string]bool) *logv1.Error {
 	tag := sh.GetTag()
 	if !consistsOf(tag, wordRune) || tag == "" || len(tag) > 36 || tag[0] == '-' {
 		return invalidField(at+".tag", text.TagInvalid, tag)
@@ -52,10 +52,10 @@ func checkShare(at string, sh *logv1.Share, tags map[string]bool) *logv1.Error {
 }
 
 // checkUserShare checks a share with the rights of a user. The source may have any characters, because only the shim reads it.
-func checkUserShare(at string, sh *logv1.Share) *logv1.Error {
+func checkUserShare(at string, sh *blixardv1.Share) *logv1.Error {
 	id, err := strconv.ParseUint(sh.User, 10, 32)
-	if err != nil || strconv.FormatUint(id, 10) != sh.User || sh.MountPoint == "" || strings.Contains(at, "nixos") {
-		return invalidField(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
+	if err != nil || strconv.FormatUint(id, 10) != sh.User || sh.MountPoint == "" {
+		return invalidShareUser(at, sh)
 	}
 	if p := sh.Source; !path.IsAbs(p) || path.Clean(p) != p || len(p) > maxHostPath || !consistsOf(p, func(r rune) bool { return r >= ' ' }) {
 		return invalidField(at+".source", text.PathInvalid, p)
@@ -63,8 +63,12 @@ func checkUserShare(at string, sh *logv1.Share) *logv1.Error {
 	return nil
 }
 
+func invalidShareUser(at string, sh *blixardv1.Share) *logv1.Error {
+	return invalidField(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
+}
+
 // WritesShares reports whether a guest can write to a directory of its host. Such a VM can't
 // start elsewhere without losing what it wrote.
-func WritesShares(list []*logv1.Share) bool {
-	return slices.ContainsFunc(list, func(s *logv1.Share) bool { return !s.ReadOnly })
+func WritesShares(list []*blixardv1.Share) bool {
+	return slices.ContainsFunc(list, func(s *blixardv1.Share) bool { return !s.ReadOnly })
 }

@@ -7,7 +7,7 @@ import (
 )
 
 func TestSharesHaveUniqueTagsAndPlainPaths(t *testing.T) {
-	vmForm(t, ".shares", "shares {} %s").wantError(nixos, text.SharesNeedImage)
+	vmForm(t, ".shares", "shares {} %s").wantError(flake, text.SharesNeedImage)
 	f := vmForm(t, ".shares", image+"%s")
 	f.wantAtMost(8, `shares {tag: "t#" source: "/srv"}`)
 	f = f.subForm("[1]", `shares {tag: "first" source: "/srv"} shares {%s}`)

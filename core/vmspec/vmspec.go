@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Limits of a VM's spec. All other packages must support any spec within them.
@@ -38,7 +39,7 @@ const (
 // ValidateVM returns the first error in a VM's name and spec, or nil. The API calls it to fail
 // early, and Apply calls it again. A change here therefore changes Apply, and needs a new
 // cluster.Level.
-func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
+func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
@@ -48,18 +49,18 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	if err := ValidateDNSLabel(name); err != nil && NixBuilt(spec) {
 		return err
 	}
-	if err := checkVariables(spec); err != nil {
+	if err := cmp.Or(checkUnits(spec), checkVariables(spec)); err != nil {
 		return err
 	}
-	if c := spec.GetContainer(); c != nil {
-		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.container.guest", c.GetGuest(), spec)); err != nil {
+	if c := spec.GetImage(); c != nil {
+		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.image.guest", c.GetGuest(), spec)); err != nil {
 			return err
 		}
 		spec = withPlaceholderImage(spec)
 	}
-	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
+	for _, check := range []func(*blixardv1.VMSpec) *logv1.Error{
 		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles,
-		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth, checkService,
+		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkRequire, checkTimes, checkHealth, checkService,
 	} {
 		if err := check(spec); err != nil {
 			return err
@@ -73,11 +74,16 @@ func ValidateName(name string) *logv1.Error {
 	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
 		return invalidField("name", text.NameInvalid, name)
 	}
-	// A volume that holds a disk of a VM is named VM.DISK.UID, and requests must not reach it by that name.
-	if parts := strings.Split(name, "."); len(parts) >= 3 && isUID(parts[len(parts)-1]) {
+	// Requests must not reach the disk of a VM by the name of its volume.
+	if isOwnVolumeName(name) {
 		return invalidField("name", text.NameReserved, name)
 	}
 	return nil
+}
+
+// isOwnVolumeName reports whether a name has the form VM.DISK.UID, as that of a volume which holds a VM's disk.
+func isOwnVolumeName(name string) bool {
+	return strings.Count(name, ".") >= 2 && isUID(name[strings.LastIndexByte(name, '.')+1:])
 }
 
 func isUID(s string) bool {
@@ -112,25 +118,25 @@ func ValidateArtifact(field string, digest string, size uint64) *logv1.Error {
 		return err
 	}
 	if size == 0 {
-		return invalidField(field+".size", text.ArtifactEmpty)
+		return invalidField(field+".size_bytes", text.ArtifactEmpty)
 	}
 	if size > maxBlobBytes {
-		return invalidField(field+".size", text.ArtifactTooLarge, size)
+		return invalidField(field+".size_bytes", text.ArtifactTooLarge, size)
 	}
 	return nil
 }
 
-func checkEnums(s *logv1.VMSpec) *logv1.Error {
+func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 	for _, e := range []struct {
 		field  string
 		number int32
 		names  map[int32]string
 	}{
-		{"spec.hypervisor", int32(s.GetHypervisor()), logv1.Hypervisor_name},
-		{"spec.restart", int32(s.GetRestart()), logv1.RestartPolicy_name},
-		{"spec.machine", int32(s.GetMachine()), logv1.Machine_name},
-		{"spec.template", int32(s.GetTemplate()), logv1.TemplateUse_name},
-		{"spec.on_host_loss", int32(s.GetOnHostLoss()), logv1.OnHostLoss_name},
+		{"spec.hypervisor", int32(s.GetHypervisor()), blixardv1.Hypervisor_name},
+		{"spec.restart_policy", int32(s.GetRestartPolicy()), blixardv1.RestartPolicy_name},
+		{"spec.machine", int32(s.GetMachine()), blixardv1.Machine_name},
+		{"spec.template", int32(s.GetTemplate()), blixardv1.TemplateUse_name},
+		{"spec.on_host_loss", int32(s.GetOnHostLoss()), blixardv1.OnHostLoss_name},
 	} {
 		if _, ok := e.names[e.number]; !ok {
 			return invalidField(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
@@ -139,39 +145,39 @@ func checkEnums(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func checkSize(s *logv1.VMSpec) *logv1.Error {
+func checkSize(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); n > maxVCPUs {
 		return invalidField("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
 	}
-	if n := s.GetMemoryMib(); n != 0 && (n < minMemoryMiB || n > maxMemoryMiB) {
-		return invalidField("spec.memory_mib", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
+	if n := s.MemoryMiB(); n != 0 && (n < minMemoryMiB || n > maxMemoryMiB) {
+		return invalidField("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}
 	return nil
 }
 
-func checkSource(s *logv1.VMSpec) *logv1.Error {
+func checkSource(s *blixardv1.VMSpec) *logv1.Error {
 	switch src := s.GetSource().(type) {
-	case *logv1.VMSpec_Image:
-		return checkImage(src.Image)
-	case *logv1.VMSpec_Process:
+	case *blixardv1.VMSpec_Boot:
+		return checkBoot(src.Boot)
+	case *blixardv1.VMSpec_Process:
 		return checkProcess(src.Process)
-	case *logv1.VMSpec_Nixos:
+	case *blixardv1.VMSpec_Nixos:
 		return checkNixos(s)
-	case *logv1.VMSpec_Flake:
+	case *blixardv1.VMSpec_Flake:
 		return checkFlake(s)
 	}
 	return invalidField("spec.source", text.SourceMissing)
 }
 
-func checkImage(i *logv1.Image) *logv1.Error {
+func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 	if i.GetKernel() == nil {
-		return invalidField("spec.image.kernel", text.KernelMissing)
+		return invalidField("spec.boot.kernel", text.KernelMissing)
 	}
-	if err := ValidateArtifact("spec.image.kernel", i.GetKernel().GetDigest(), i.GetKernel().GetSize()); err != nil {
+	if err := ValidateArtifact("spec.boot.kernel", i.GetKernel().GetDigest(), i.GetKernel().GetSizeBytes()); err != nil {
 		return err
 	}
 	if r := i.GetInitrd(); r != nil {
-		if err := ValidateArtifact("spec.image.initrd", r.GetDigest(), r.GetSize()); err != nil {
+		if err := ValidateArtifact("spec.boot.initrd", r.GetDigest(), r.GetSizeBytes()); err != nil {
 			return err
 		}
 	}
@@ -182,12 +188,12 @@ func checkImage(i *logv1.Image) *logv1.Error {
 		return err
 	}
 	if n := len(i.GetDisks()); n > maxDisks {
-		return invalidField("spec.image.disks", text.TooMany, n, maxDisks)
+		return invalidField("spec.boot.disks", text.TooMany, n, maxDisks)
 	}
 	seen := map[string]bool{}
 	total := uint64(0)
 	for n, d := range i.GetDisks() {
-		field := fmt.Sprintf("spec.image.disks[%d]", n)
+		field := fmt.Sprintf("spec.boot.disks[%d]", n)
 		if err := checkDisk(field, d); err != nil {
 			return err
 		}
@@ -199,16 +205,16 @@ func checkImage(i *logv1.Image) *logv1.Error {
 		}
 		seen[d.GetName()] = true
 		// Each is at most 64 TiB and there are at most 16: no overflow.
-		total += max(d.GetSizeMib(), Mebibytes(d.GetSource().GetSize()))
+		total += max(d.SizeMiB(), Mebibytes(d.GetSource().GetSizeBytes()))
 	}
 	if total > maxDiskMiB {
-		return invalidField("spec.image.disks", text.DisksTooLarge, total)
+		return invalidField("spec.boot.disks", text.DisksTooLarge, total)
 	}
 	return nil
 }
 
 func checkCmdline(c string) *logv1.Error {
-	const field = "spec.image.cmdline"
+	const field = "spec.boot.cmdline"
 	if len(c) > maxCmdline {
 		return invalidField(field, text.TextTooLong, len(c), maxCmdline)
 	}
@@ -218,36 +224,36 @@ func checkCmdline(c string) *logv1.Error {
 	return nil
 }
 
-func checkDisk(field string, d *logv1.Disk) *logv1.Error {
+func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
 	if n := len(d.GetName()); n == 0 || n > 20 {
 		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
 	}
 	if !consistsOf(d.GetName(), nameRune) {
 		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
 	}
-	if d.GetSizeMib() > maxDiskMiB {
-		return invalidField(field+".size_mib", text.SizeOutOfRange, d.GetSizeMib(), 1, maxDiskMiB)
+	if d.SizeMiB() > maxDiskMiB {
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, maxDiskMiB)
 	}
 	src := d.GetSource()
 	if src == nil {
-		if d.GetSizeMib() == 0 {
-			return invalidField(field+".size_mib", text.DiskSizeMissing)
+		if d.SizeMiB() == 0 {
+			return invalidField(field+".size_bytes", text.DiskSizeMissing)
 		}
 		if d.GetReadOnly() {
 			return invalidField(field+".read_only", text.ReadOnlyBlankDisk)
 		}
 		return nil
 	}
-	if err := ValidateArtifact(field+".source", src.GetDigest(), src.GetSize()); err != nil {
+	if err := ValidateArtifact(field+".source", src.GetDigest(), src.GetSizeBytes()); err != nil {
 		return err
 	}
-	if need := Mebibytes(src.GetSize()); d.GetSizeMib() != 0 && d.GetSizeMib() < need {
-		return invalidField(field+".size_mib", text.DiskSmallerThanSource, d.GetSizeMib(), need)
+	if need := Mebibytes(src.GetSizeBytes()); d.SizeMiB() != 0 && d.SizeMiB() < need {
+		return invalidField(field+".size_bytes", text.DiskSmallerThanSource, d.SizeMiB(), need)
 	}
 	return nil
 }
 
-func checkProcess(p *logv1.Process) *logv1.Error {
+func checkProcess(p *blixardv1.Process) *logv1.Error {
 	const argv, env = "spec.process.argv", "spec.process.env"
 	if len(p.GetArgv()) == 0 {
 		return invalidField(argv, text.ProgramMissing)
@@ -313,10 +319,7 @@ func keysOf(m map[string]string) []string {
 	return keys
 }
 
-func checkLabels(s *logv1.VMSpec) *logv1.Error {
-	if err := ValidateLabels("spec.labels", s.GetLabels()); err != nil {
-		return err
-	}
+func checkRequire(s *blixardv1.VMSpec) *logv1.Error {
 	return ValidateLabels("spec.require", s.GetRequire())
 }
 
@@ -344,12 +347,12 @@ func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 // The range of CPU shares is that of Docker.
 const minCPUShares, maxCPUShares = 2, 1 << 18
 
-func checkTimes(s *logv1.VMSpec) *logv1.Error {
-	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
-		return durationOutOfRange("spec.lease_ms", n, minLeaseMs, maxLeaseMs)
+func checkTimes(s *blixardv1.VMSpec) *logv1.Error {
+	if n := s.LeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
+		return durationOutOfRange("spec.lease", n, minLeaseMs, maxLeaseMs)
 	}
-	if n := s.GetStopGraceMs(); n > MaxGraceMs {
-		return durationOutOfRange("spec.stop_grace_ms", n, 0, MaxGraceMs)
+	if n := s.StopGraceMs(); n > MaxGraceMs {
+		return durationOutOfRange("spec.stop_grace", n, 0, MaxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
@@ -357,13 +360,13 @@ func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetCpuShares(); n != 0 && (n < minCPUShares || n > maxCPUShares) {
 		return invalidField("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
 	}
-	if s.GetMaxRestarts() != 0 && s.GetRestart() != logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		return invalidField("spec.max_restarts", text.MaxRestartsNeedsPolicy)
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
 		return invalidField("spec.prebuild", text.PrebuildNeedsNix)
 	}
-	if _, known := logv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
+	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
 		return invalidField("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
 	return CheckPrebuild(s.GetPrebuild())

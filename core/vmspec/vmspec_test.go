@@ -28,9 +28,9 @@ func TestVMNeedsSpecWithSource(t *testing.T) {
 
 func TestNumbersOfVMHaveLimits(t *testing.T) {
 	vmForm(t, ".vcpus", image+"vcpus: %d").wantRange(text.OutOfRange, 1, 256)
-	vmForm(t, ".memory_mib", image+"memory_mib: %d").wantRange(text.SizeOutOfRange, 32, 16777216)
-	vmForm(t, ".lease_ms", image+"lease_ms: %d").wantRange(text.DurationOutOfRange, 1000, 3600000)
-	vmForm(t, ".stop_grace_ms", image+"stop_grace_ms: %d").wantRange(text.DurationOutOfRange, 0, 600000)
+	vmForm(t, ".memory_bytes", image+"memory_bytes: %dMiB").wantRange(text.SizeOutOfRange, 32, 16777216)
+	vmForm(t, ".lease", image+"lease: %dms").wantRange(text.DurationOutOfRange, 1000, 3600000)
+	vmForm(t, ".stop_grace", image+"stop_grace: %dms").wantRange(text.DurationOutOfRange, 0, 600000)
 	vmForm(t, ".priority", image+"priority: %d").wantRange(text.OutOfRange, -1000, 1000)
 	vmForm(t, ".prebuild", nixos+"prebuild: %d").wantRange(text.OutOfRange, 0, 16)
 	vmForm(t, ".prebuild", image+"prebuild: %d").wantError(1, text.PrebuildNeedsNix)
@@ -38,11 +38,11 @@ func TestNumbersOfVMHaveLimits(t *testing.T) {
 
 func TestUnknownEnumListsKnownValues(t *testing.T) {
 	for field, known := range map[string]string{
-		"hypervisor":   "HYPERVISOR_UNSPECIFIED, HYPERVISOR_QEMU, HYPERVISOR_CLOUD_HYPERVISOR, HYPERVISOR_FIRECRACKER, HYPERVISOR_PROCESS",
-		"restart":      "RESTART_POLICY_UNSPECIFIED, RESTART_POLICY_ALWAYS, RESTART_POLICY_ON_FAILURE, RESTART_POLICY_NEVER",
-		"machine":      "MACHINE_UNSPECIFIED, MACHINE_MICROVM, MACHINE_Q35",
-		"on_host_loss": "ON_HOST_LOSS_UNSPECIFIED, ON_HOST_LOSS_REPLACE, ON_HOST_LOSS_WAIT",
-		"on_update":    "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART",
+		"hypervisor":     "HYPERVISOR_UNSPECIFIED, HYPERVISOR_QEMU, HYPERVISOR_CLOUD_HYPERVISOR, HYPERVISOR_FIRECRACKER, HYPERVISOR_PROCESS",
+		"restart_policy": "RESTART_POLICY_UNSPECIFIED, RESTART_POLICY_ALWAYS, RESTART_POLICY_ON_FAILURE, RESTART_POLICY_NEVER",
+		"machine":        "MACHINE_UNSPECIFIED, MACHINE_MICROVM, MACHINE_Q35",
+		"on_host_loss":   "ON_HOST_LOSS_UNSPECIFIED, ON_HOST_LOSS_REPLACE, ON_HOST_LOSS_WAIT",
+		"on_update":      "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART",
 	} {
 		f := vmForm(t, "."+field, image+field+": %d")
 		f.wantValid(1, 2)
@@ -52,17 +52,17 @@ func TestUnknownEnumListsKnownValues(t *testing.T) {
 }
 
 func TestImageNeedsValidFiles(t *testing.T) {
-	vmForm(t, ".image.kernel", "%s").wantError("image {}", text.KernelMissing)
-	vmForm(t, ".image.initrd", "image {"+kernel+"initrd %s}").wantArtifact()
-	f := vmForm(t, ".image.kernel", "image {kernel %s}")
+	vmForm(t, ".boot.kernel", "%s").wantError("boot {}", text.KernelMissing)
+	vmForm(t, ".boot.initrd", "boot {"+kernel+"initrd %s}").wantArtifact()
+	f := vmForm(t, ".boot.kernel", "boot {kernel %s}")
 	f.wantArtifact()
-	f.subForm(".digest", "{size: 1 digest: %q}").wantSyntax(text.DigestInvalid, `[0-9a-f]{64}`, 64, digest)
+	f.subForm(".digest", "{size_bytes: 1 digest: %q}").wantSyntax(text.DigestInvalid, `[0-9a-f]{64}`, 64, digest)
 	f.wantValid(fileOfSize(64 << 40))
-	f.atField(".size").wantError(fileOfSize(64<<40+1), text.ArtifactTooLarge, 64<<40+1)
+	f.atField(".size_bytes").wantError(fileOfSize(64<<40+1), text.ArtifactTooLarge, 64<<40+1)
 }
 
 func TestCmdlineIsShortPrintableASCII(t *testing.T) {
-	f := vmForm(t, ".image.cmdline", "image {"+kernel+"cmdline: %q}")
+	f := vmForm(t, ".boot.cmdline", "boot {"+kernel+"cmdline: %q}")
 	f.wantValid("console=ttyS0 a=~", textOfSize(1500))
 	f.wantError(textOfSize(1501), text.TextTooLong, 1501, 1500)
 	for _, c := range []string{"a\nb", "\x00", "\x1f", "\x7f", "ä"} {
@@ -71,18 +71,18 @@ func TestCmdlineIsShortPrintableASCII(t *testing.T) {
 }
 
 func TestDisksHaveUniqueNamesAndSizes(t *testing.T) {
-	disks := vmForm(t, ".image.disks", "image {"+kernel+"%s}")
-	disks.wantAtMost(16, `disks {name: "d#" size_mib: 1}`)
-	disks.atField("[1].name").wantError(repeatItem(2, `disks {name: "a" size_mib: 1}`), text.Duplicate, "a")
-	disks.wantError(`disks {name: "a" size_mib: 67108864} disks {name: "b" source `+file+`}`, text.DisksTooLarge, mibIn64TiB+1)
-	disks.subForm("[0].name", "disks {size_mib: 1 name: %q}").wantSyntax(text.DiskNameInvalid, `[a-z0-9-]+`, 20, "data")
+	disks := vmForm(t, ".boot.disks", "boot {"+kernel+"%s}")
+	disks.wantAtMost(16, `disks {name: "d#" size_bytes: 1MiB}`)
+	disks.atField("[1].name").wantError(repeatItem(2, `disks {name: "a" size_bytes: 1MiB}`), text.Duplicate, "a")
+	disks.wantError(`disks {name: "a" size_bytes: 67108864MiB} disks {name: "b" source `+file+`}`, text.DisksTooLarge, mibIn64TiB+1)
+	disks.subForm("[0].name", "disks {size_bytes: 1MiB name: %q}").wantSyntax(text.DiskNameInvalid, `[a-z0-9-]+`, 20, "data")
 
 	disk := disks.subForm("[0]", `disks {name: "a" %s}`)
-	disk.subForm(".size_mib", "size_mib: %d").wantRange(text.SizeOutOfRange, 1, mibIn64TiB)
-	disk.atField(".size_mib").wantError("", text.DiskSizeMissing)
-	disk.atField(".read_only").wantError("size_mib: 1 read_only: true", text.ReadOnlyBlankDisk)
+	disk.subForm(".size_bytes", "size_bytes: %dMiB").wantRange(text.SizeOutOfRange, 1, mibIn64TiB)
+	disk.atField(".size_bytes").wantError("", text.DiskSizeMissing)
+	disk.atField(".read_only").wantError("size_bytes: 1MiB read_only: true", text.ReadOnlyBlankDisk)
 	disk.subForm(".source", "read_only: true source %s").wantArtifact()
-	copied := disk.subForm(".size_mib", "size_mib: %d source "+fileOfSize(1<<20+1))
+	copied := disk.subForm(".size_bytes", "size_bytes: %dMiB source "+fileOfSize(1<<20+1))
 	copied.wantValid(0, 2, 3)
 	copied.wantError(1, text.DiskSmallerThanSource, 1, 2)
 }
@@ -115,13 +115,12 @@ func (f form) wantEnvironment(argvSize int) {
 }
 
 func TestLabelsAreShortWords(t *testing.T) {
-	for _, field := range []string{"labels", "require"} {
-		f := vmForm(t, "."+field, image+"%s")
-		f.wantAtMost(64, field+` {key: "k#"}`)
-		f.wantError(field+` {value: "x"}`, text.LabelKeyMissing)
-		f.wantError(repeatItem(60, field+` {key: "#!"}`), text.LabelInvalid, "1!") // the same on every node
-		f.subForm("", field+` {key: "k" value: %q}`).wantSyntax(text.LabelInvalid, `[\w./-]*`, 63, "web")
-	}
+	const field = "require"
+	f := vmForm(t, "."+field, image+"%s")
+	f.wantAtMost(64, field+` {key: "k#"}`)
+	f.wantError(field+` {value: "x"}`, text.LabelKeyMissing)
+	f.wantError(repeatItem(60, field+` {key: "#!"}`), text.LabelInvalid, "1!") // the same on every node
+	f.subForm("", field+` {key: "k" value: %q}`).wantSyntax(text.LabelInvalid, `[\w./-]*`, 63, "web")
 }
 
 func TestInvalidKeepsItsArguments(t *testing.T) {

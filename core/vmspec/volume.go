@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -22,9 +23,9 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	}
 	switch n := spec.GetSizeMib(); {
 	case n == 0:
-		return invalidField("spec.size_mib", text.SizeOutOfRange, 0, 1, maxDiskMiB)
+		return invalidField("spec.size_bytes", text.SizeOutOfRange, 0, 1, maxDiskMiB)
 	case n > maxDiskMiB:
-		return invalidField("spec.size_mib", text.SizeOutOfRange, n, 1, maxDiskMiB)
+		return invalidField("spec.size_bytes", text.SizeOutOfRange, n, 1, maxDiskMiB)
 	}
 	if _, known := logv1.VolumeFormat_name[int32(spec.GetFormat())]; !known {
 		return invalidField("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
@@ -39,27 +40,27 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 }
 
 // DiskOf returns the disk name under which a VM sees a volume.
-func DiskOf(m *logv1.VolumeMount) string {
+func DiskOf(m *blixardv1.VolumeMount) string {
 	if m.GetDisk() == "" {
 		return m.GetVolume()
 	}
 	return m.GetDisk()
 }
 
-func checkVolumes(s *logv1.VMSpec) *logv1.Error {
+func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
 	list := s.GetVolumes()
 	if len(list) == 0 {
 		return nil
 	}
-	own := s.GetImage().GetDisks()
+	own := s.GetBoot().GetDisks()
 	switch {
 	case NixBuilt(s):
 		return invalidField("spec.volumes", text.VolumesOfNix)
-	case s.GetImage() == nil:
+	case s.GetBoot() == nil:
 		return invalidField("spec.volumes", text.VolumesNeedImage)
 	case len(list)+len(own) > maxDisks:
 		return invalidField("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
-	case s.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
+	case s.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return invalidField("spec.on_host_loss", text.VolumesNeedWait)
 	}
 	for i, m := range list {
@@ -78,11 +79,11 @@ func checkVolumes(s *logv1.VMSpec) *logv1.Error {
 			return invalidField(field+".disk", text.DiskNameInvalid, DiskOf(m))
 		}
 		before := list[:i]
-		if slices.ContainsFunc(before, func(o *logv1.VolumeMount) bool { return o.GetVolume() == m.GetVolume() }) {
+		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return o.GetVolume() == m.GetVolume() }) {
 			return invalidField(field+".volume", text.Duplicate, m.GetVolume())
 		}
-		if slices.ContainsFunc(before, func(o *logv1.VolumeMount) bool { return DiskOf(o) == DiskOf(m) }) ||
-			slices.ContainsFunc(own, func(d *logv1.Disk) bool { return d.GetName() == DiskOf(m) }) {
+		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return DiskOf(o) == DiskOf(m) }) ||
+			slices.ContainsFunc(own, func(d *blixardv1.Disk) bool { return d.GetName() == DiskOf(m) }) {
 			return invalidField(field+".disk", text.Duplicate, DiskOf(m))
 		}
 	}

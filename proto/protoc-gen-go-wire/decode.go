@@ -6,26 +6,26 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// emitRead emits a decoder for the bytes that writeWire produces. The decoder gives up on most other input.
+// emitRead emits a decoder for the bytes that WriteWire produces. The decoder gives up on most other input.
 func (g generator) emitRead(m *protogen.Message) {
 	g.P()
-	g.P("func (x *", m.GoIdent, ") readWire(r reader) {")
-	g.P("for len(r.b) > 0 {")
-	g.P("switch r.varint() {")
+	g.P("func (x *", m.GoIdent, ") ReadWire(r wire.Reader) {")
+	g.P("for r.More() {")
+	g.P("switch r.Varint() {")
 	for _, f := range m.Fields {
 		g.P("case ", protowire.EncodeTag(f.Desc.Number(), wireType(f)), ":")
 		switch x := "x." + f.GoName; {
 		case inOneof(f):
-			g.P("r.require(x.", f.Oneof.GoName, " == nil)")
+			g.P("r.Require(x.", f.Oneof.GoName, " == nil)")
 			g.P("x.", f.Oneof.GoName, " = &", f.GoIdent, "{", g.readExpr(f), "}")
 		case f.Desc.IsMap():
-			g.P("r.mapEntry(&", x, ")")
+			g.P("r.MapEntry(&", x, ")")
 		case f.Desc.IsPacked():
-			g.P("for r := r.nested(); len(r.b) > 0; { ", x, " = append(", x, ", ", g.readExpr(f), ") }")
+			g.P("for r := r.Nested(); r.More(); { ", x, " = append(", x, ", ", g.readExpr(f), ") }")
 		case f.Desc.IsList():
 			g.P(x, " = append(", x, ", ", g.readExpr(f), ")")
 		case f.Message != nil: // a second occurrence would have to be merged
-			g.P("r.require(", x, " == nil)")
+			g.P("r.Require(", x, " == nil)")
 			g.P(x, " = ", g.readExpr(f))
 		case f.Desc.HasPresence():
 			g.P(x, " = new(", g.readExpr(f), ")")
@@ -33,23 +33,25 @@ func (g generator) emitRead(m *protogen.Message) {
 			g.P(x, " = ", g.readExpr(f))
 		}
 	}
-	g.P("default: r.require(false)")
+	g.P("default: r.Require(false)")
 	g.P("}}}")
 }
 
 func (g generator) readExpr(f *protogen.Field) string {
 	switch kind := f.Desc.Kind(); {
-	case isTimestamp(f):
-		return "r.timestamp()"
+	case isTime(f):
+		return "r." + f.Message.GoIdent.GoName + "()"
 	case kind == protoreflect.MessageKind:
-		return "readInto(new(" + g.QualifiedGoIdent(f.Message.GoIdent) + "), r.nested())"
+		return "wire.ReadInto(new(" + g.QualifiedGoIdent(f.Message.GoIdent) + "), r.Nested())"
 	case kind == protoreflect.EnumKind:
-		return g.QualifiedGoIdent(f.Enum.GoIdent) + "(r.varint())"
+		return g.QualifiedGoIdent(f.Enum.GoIdent) + "(r.Varint())"
 	case kind == protoreflect.BoolKind:
-		return "r.varint() != 0"
-	case kind == protoreflect.StringKind, kind == protoreflect.BytesKind:
-		return "r." + kind.String() + "()"
+		return "r.Varint() != 0"
+	case kind == protoreflect.StringKind:
+		return "r.Text()"
+	case kind == protoreflect.BytesKind:
+		return "r.Bytes()"
 	default:
-		return kind.String() + "(r.varint())"
+		return kind.String() + "(r.Varint())"
 	}
 }

@@ -10,7 +10,7 @@ import (
 // emitClone emits a shallow and a deep copy.
 func (g generator) emitClone(m *protogen.Message) {
 	g.P()
-	g.P("func (x *", m.GoIdent, ") shallow() *", m.GoIdent, " {")
+	g.P("func (x *", m.GoIdent, ") ShallowCopy() *", m.GoIdent, " {")
 	g.P("if x == nil { return nil }")
 	g.P("return &", m.GoIdent, "{")
 	for _, f := range fieldOrder(m) {
@@ -19,16 +19,16 @@ func (g generator) emitClone(m *protogen.Message) {
 			name = f.Oneof.GoName
 		}
 		if f.Desc.IsList() {
-			g.P(name, ": cloneList(x.", name, "),")
+			g.P(name, ": wire.CloneList(x.", name, "),")
 		} else {
 			g.P(name, ": x.", name, ",")
 		}
 	}
-	g.P("unknownFields: cloneList(x.unknownFields),")
+	g.P("unknownFields: wire.CloneList(x.unknownFields),")
 	g.P("}}")
 	g.P()
-	g.P("func (x *", m.GoIdent, ") clone() *", m.GoIdent, " {")
-	g.P("if x = x.shallow(); x == nil { return nil }")
+	g.P("func (x *", m.GoIdent, ") DeepCopy() *", m.GoIdent, " {")
+	g.P("if x = x.ShallowCopy(); x == nil { return nil }")
 	for _, f := range fieldOrder(m) {
 		switch x := "x." + f.GoName; {
 		case inOneof(f):
@@ -51,16 +51,16 @@ func (g generator) emitClone(m *protogen.Message) {
 func cloneExpr(f *protogen.Field, x string) string {
 	switch {
 	case helperSuffix(f) != "":
-		return "clone" + helperSuffix(f) + "(" + x + ")"
+		return "wire.Clone" + helperSuffix(f) + "(" + x + ")"
 	case f.Message != nil:
-		return x + ".clone()"
+		return x + ".DeepCopy()"
 	}
 	return x
 }
 
 func (g generator) emitEqual(m *protogen.Message) {
 	g.P()
-	g.P("func (x *", m.GoIdent, ") equal(y *", m.GoIdent, ") bool {")
+	g.P("func (x *", m.GoIdent, ") EqualTo(y *", m.GoIdent, ") bool {")
 	g.P("if x == y || x == nil || y == nil { return x == y }")
 	var terms []any
 	for _, f := range fieldOrder(m) {
@@ -80,16 +80,18 @@ func (g generator) emitEqual(m *protogen.Message) {
 			terms = append(terms, equalExpr(f, x, y), " &&\n")
 		}
 	}
-	g.P("return ", fmt.Sprint(terms...), "equalList(x.unknownFields, y.unknownFields)")
+	g.P("return ", fmt.Sprint(terms...), "wire.EqualList(x.unknownFields, y.unknownFields)")
 	g.P("}")
 }
 
 func equalExpr(f *protogen.Field, x, y string) string {
 	switch {
+	case isTime(f):
+		return "wire.EqualTime(" + x + ", " + y + ")"
 	case helperSuffix(f) != "":
-		return "equal" + helperSuffix(f) + "(" + x + ", " + y + ")"
+		return "wire.Equal" + helperSuffix(f) + "(" + x + ", " + y + ")"
 	case f.Message != nil:
-		return x + ".equal(" + y + ")"
+		return x + ".EqualTo(" + y + ")"
 	}
 	return x + " == " + y
 }
@@ -100,8 +102,8 @@ func helperSuffix(f *protogen.Field) string {
 	switch {
 	case f.Desc.IsMap():
 		return "Map"
-	case isTimestamp(f):
-		return "Timestamp"
+	case isTime(f):
+		return f.Message.GoIdent.GoName
 	case f.Desc.Kind() == protoreflect.BytesKind:
 		return "List"
 	case f.Message == nil && f.Desc.HasOptionalKeyword():
@@ -110,6 +112,11 @@ func helperSuffix(f *protogen.Field) string {
 	return ""
 }
 
-func isTimestamp(f *protogen.Field) bool {
-	return f.Message != nil && f.Message.Desc.FullName() == "google.protobuf.Timestamp"
+// isTime reports whether a field is a wire.Time.
+func isTime(f *protogen.Field) bool {
+	if f.Message == nil {
+		return false
+	}
+	name := f.Message.Desc.FullName()
+	return name == "google.protobuf.Timestamp" || name == "google.protobuf.Duration"
 }

@@ -78,12 +78,12 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 	vm := view.VM(name)
 	for _, m := range vm.GetSpec().GetVolumes() {
 		v := view.Volume(m.Volume) // until it is made, the disk is the VM's file
-		if m.Own && m.Disk == disk && (v.GetStatus().GetMade() || v.GetReplication().GetSearching()) {
+		if vmspec.IsOwnMount(m) && m.Disk == disk && (v.GetStatus().GetMade() || v.GetReplication().GetSearching()) {
 			return locateVolume(view, v)
 		}
 	}
 	host := view.Node(vm.GetPlacement().GetNodeId())
-	has := slices.ContainsFunc(vm.GetSpec().GetImage().GetDisks(), func(d *logv1.Disk) bool { return d.Name == disk }) ||
+	has := slices.ContainsFunc(vm.GetSpec().GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == disk }) ||
 		slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool { return d.Name == disk }) // of an earlier spec
 	if has && host != nil {
 		return &hostv1.Disk{VmUid: vm.Uid, Name: disk}, host, nil
@@ -117,11 +117,7 @@ func (s diskService) receiveVolume(ctx context.Context, stream *connect.ClientSt
 	if o == nil || first.GetData().GetHeader() == nil {
 		return nil, apierr.Invalid("options", "the first message has no options, or no header", "send both first, then the chunks")
 	}
-	spec, refusal := resource.SpecRecord(o.VmSpec, false)
-	if refusal != nil {
-		return nil, apierr.From(refusal)
-	}
-	return s.writeVolume(ctx, o, spec, diskParts(first.Data, stream))
+	return s.writeVolume(ctx, o, o.VmSpec, diskParts(first.Data, stream))
 }
 
 // firstMessage returns the first message of a stream.
@@ -161,7 +157,7 @@ const volumeReportTimeout = time.Minute
 
 // writeVolume creates a volume with the content that next returns, which begins with a header.
 func (s diskService) writeVolume(
-	ctx context.Context, opts *blixardv1.WriteVolumeOptions, vm *logv1.VMSpec, next func() (*logv1.VolumeData, error),
+	ctx context.Context, opts *blixardv1.WriteVolumeOptions, vm *blixardv1.VMSpec, next func() (*logv1.VolumeData, error),
 ) (*logv1.ClusterVolume, error) {
 	first, err := next()
 	if err != nil {

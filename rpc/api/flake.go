@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/hostapi"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 type flakeService struct {
@@ -44,12 +43,7 @@ func (s flakeService) EvaluateFlake(
 }
 
 func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	source := &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: req.Flake.GetFrom(), Attribute: req.Flake.GetAttribute()}}
-	spec, refusal := resource.SpecRecord(&blixardv1.VMSpec{Source: source}, false)
-	if refusal != nil {
-		return nil, apierr.From(refusal)
-	}
-	flake := spec.GetFlake()
+	flake := &blixardv1.Flake{From: req.Flake.GetFrom(), Attribute: req.Flake.GetAttribute()}
 	if err := hostapi.CheckFlake(flake); err != nil {
 		return nil, err
 	}

@@ -242,10 +242,10 @@ func (s imageService) storeContainer(ctx context.Context, i *oci.Image, referenc
 }
 
 // storeFile stores a file as an upload does.
-func (s *Images) storeFile(ctx context.Context, r io.Reader, digest string, size uint64) (*logv1.Artifact, error) {
+func (s *Images) storeFile(ctx context.Context, r io.Reader, digest string, size uint64) (*blixardv1.ImageRef, error) {
 	if err := s.artifacts.Put(ctx, r, digest, size); err != nil {
 		return nil, err
 	}
 	_, err := s.announceAndWait(ctx, digest, size)
-	return &logv1.Artifact{Digest: digest, Size: size}, err
+	return &blixardv1.ImageRef{Digest: digest, SizeBytes: size}, err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -94,7 +95,7 @@ func (s *Images) storeKernel(ctx context.Context, k *hostkernel.Packed) (err err
 	next := &logv1.GuestKernel{Version: k.Version, Agent: k.Agent}
 	for _, f := range []struct {
 		data []byte
-		to   **logv1.Artifact
+		to   **blixardv1.ImageRef
 	}{{k.Kernel, &next.Kernel}, {k.Initrd, &next.Initrd}, {k.Modules, &next.Modules}} {
 		if f.data == nil {
 			continue

@@ -6,7 +6,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
@@ -29,7 +28,7 @@ func (s imageService) PrefetchImage(
 	if host.Id == s.store.Identity().ID {
 		return s.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: a.Digest, Offset: a.Size}, func([]byte) error { return nil })
 	}
-	return s.hosts.WriteArtifact(ctx, host, &logv1.Artifact{Digest: a.Digest, Size: a.Size}, func(send func([]byte) error) error {
+	return s.hosts.WriteArtifact(ctx, host, &blixardv1.ImageRef{Digest: a.Digest, SizeBytes: a.Size}, func(send func([]byte) error) error {
 		return s.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: a.Digest}, func(data []byte) error {
 			progress.SentBytes += uint64(len(data))
 			if err := stream.Send(progress); err != nil {

@@ -43,7 +43,7 @@ func TestUploadIsStoredOnTwoServers(t *testing.T) {
 	if err != nil || len(list.Images) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
-	r, err := a.Server.Hosts.Fetch(ctx, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: rpctest.DigestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.Address, b.Address}})
+	r, err := a.Server.Hosts.Fetch(ctx, &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: rpctest.DigestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.Address, b.Address}})
 	if err != nil {
 		t.Fatal(err)
 	}

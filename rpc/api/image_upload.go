@@ -100,10 +100,7 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 func (s *Images) nameContainer(
 	ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord, given *blixardv1.ContainerConfig,
 ) (*logv1.ArtifactRecord, error) {
-	config, refusal := resource.ContainerRecord(given)
-	if refusal != nil {
-		return nil, apierr.From(refusal)
-	}
+	config := resource.ContainerRecord(given)
 	if r.Container != nil {
 		config = proto.CloneOf(r.Container)
 	}

@@ -119,8 +119,11 @@ func TestListPages(t *testing.T) {
 	c, ctx := rpctest.Dial(t, nil, n), t.Context()
 	for _, name := range []string{"a", "b", "c", "d", "e"} {
 		spec := rpctest.ProcessSpec()
-		spec.Labels = map[string]string{"odd": map[bool]string{true: "yes", false: "no"}[name == "a" || name == "c" || name == "e"]}
-		w.Apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+		labels := map[string]string{"odd": map[bool]string{true: "yes", false: "no"}[name == "a" || name == "c" || name == "e"]}
+		w.Apply(&logv1.Command{
+			RequestId: "0-" + strings.Repeat(name, 32), Tags: &logv1.TagChange{Labels: labels},
+			Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}},
+		})
 	}
 	pages := func(labels map[string]string) (names string) {
 		req := &blixardv1.ListVMsRequest{PageSize: 2, Labels: labels}

@@ -131,11 +131,7 @@ func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.Clie
 	if opts == nil || first.GetData() == nil {
 		return nil, apierr.Invalid("options", "the first message has no options, or no data", "send both first, then the other data")
 	}
-	spec, refusal := resource.SpecRecord(opts.VmSpec, false)
-	if refusal != nil {
-		return nil, apierr.From(refusal)
-	}
-	p, err := s.writeSnapshot(ctx, opts, spec, diskParts(first.Data, stream))
+	p, err := s.writeSnapshot(ctx, opts, opts.VmSpec, diskParts(first.Data, stream))
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +140,7 @@ func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.Clie
 
 // writeSnapshot creates a snapshot from the files that next returns.
 func (s snapshotService) writeSnapshot(
-	ctx context.Context, opts *blixardv1.WriteSnapshotOptions, spec *logv1.VMSpec, next func() (*logv1.VolumeData, error),
+	ctx context.Context, opts *blixardv1.WriteSnapshotOptions, spec *blixardv1.VMSpec, next func() (*logv1.VolumeData, error),
 ) (*logv1.VMSnapshot, error) {
 	err := errors.Join(apierr.From(vmspec.ValidateName(opts.Name)), apierr.From(vmspec.ValidateVM(opts.Vm, spec)))
 	if err == nil && opts.Node != "" {
@@ -154,7 +150,7 @@ func (s snapshotService) writeSnapshot(
 		return nil, err
 	}
 	resp, err := s.changes.Submit(ctx, opts.RequestId, &logv1.Command{Session: opts.Session, Op: &logv1.Command_AddSnapshot{AddSnapshot: &logv1.AddSnapshotOp{
-		Name: opts.Name, Host: opts.Node, Vm: opts.Vm, Spec: spec, Hypervisor: logv1.Hypervisor(opts.Hypervisor), Version: opts.HypervisorVersion}}})
+		Name: opts.Name, Host: opts.Node, Vm: opts.Vm, Spec: spec, Hypervisor: opts.Hypervisor, Version: opts.HypervisorVersion}}})
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ import (
 )
 
 // SpecCheck runs further checks on a valid spec that need a program such as Nix. An *apierr.Refusal rejects the spec.
-type SpecCheck func(context.Context, *logv1.VMSpec) error
+type SpecCheck func(context.Context, *blixardv1.VMSpec) error
 
 type vmService struct {
 	editor
@@ -57,12 +57,7 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 	if name == "" && req.NamePrefix != "" {
 		name = req.NamePrefix + "0123456789" // about as long as what is appended
 	}
-	spec, refusal := resource.SpecRecord(req.Spec, false)
-	err := apierr.From(refusal)
-	if err == nil {
-		err = s.validateSpec(ctx, name, spec)
-	}
-	if err != nil {
+	if err := s.validateSpec(ctx, name, req.Spec); err != nil {
 		return nil, err
 	}
 	var takeOver *logv1.TakeOver
@@ -73,7 +68,7 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 		return nil, apierr.Invalid("await_client", "a stopped VM does not start its program", "set it in StartVM")
 	}
 	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
-		Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient,
+		Name: req.Name, NamePrefix: req.NamePrefix, Spec: req.Spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient,
 		ValidateOnly: req.ValidateOnly, BeforeUpload: req.BeforeUpload}}}, nil
 }
 
@@ -132,9 +127,9 @@ func lastHostPort(req *blixardv1.ListVMsRequest) uint32 {
 }
 
 // publishes reports whether a spec has a host port from first to last.
-func publishes(spec *logv1.VMSpec, first, last uint32) bool {
-	return slices.ContainsFunc(spec.GetNetworks(), func(w *logv1.Interface) bool {
-		return slices.ContainsFunc(w.Ports, func(p *logv1.PortForward) bool {
+func publishes(spec *blixardv1.VMSpec, first, last uint32) bool {
+	return slices.ContainsFunc(spec.NetworkInterfaces(), func(w *blixardv1.Interface) bool {
+		return slices.ContainsFunc(w.Ports, func(p *blixardv1.PortForward) bool {
 			return p.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(p))
 		})
 	})
@@ -157,46 +152,32 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	if !changesSpec && !validateOnly && !req.ResolveImage && len(req.DetachPaths) == 0 {
 		return tagOnly(logv1.Kind_KIND_VM, req.Name, tags), nil
 	}
-	spec, fields, err := s.validateUpdate(ctx, req, fields)
-	if err != nil {
+	if err := s.validateUpdate(ctx, req, fields); err != nil {
 		return nil, err
 	}
 	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart,
+		Name: req.Name, Spec: req.Spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart,
 		ResolveImage: req.ResolveImage, DetachPaths: req.DetachPaths}}}, nil
 }
 
-// validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is
-// in Apply, which merges the change with the newest spec.
-func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRequest, fields []string) (*logv1.VMSpec, []string, error) {
-	old := &logv1.VMSpec{}
+// validateUpdate rejects an invalid change of a spec early. The final check is in Apply, which merges
+// the change with the newest spec.
+func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRequest, fields []string) error {
 	one, err := s.store.VM(ctx, req.Name, false)
-	if err != nil && !isNotFound(err) {
-		return nil, nil, err
+	if isNotFound(err) {
+		// The request may still have been executed before, so only its mask can be checked.
+		_, _, refusal := vmspec.Merge(nil, req.Spec, fields)
+		return apierr.From(refusal)
 	}
-	exists := err == nil // otherwise the request may still have been executed before
-	if exists {
-		old = record.WrittenSpec(one.VM)
+	if err != nil {
+		return err
 	}
-	nixos := old.GetNixos() != nil
-	for i, path := range fields {
-		ok := false
-		if fields[i], ok = resource.RecordPath(path, nixos); !ok {
-			return nil, nil, apierr.Invalid("update_mask", fmt.Sprintf("a spec has no field %.100q", path), "use names such as spec.vcpus or spec.boot.disks")
-		}
-	}
-	if slices.Contains(fields, "nixos.networks") {
-		fields = append(fields, "networks") // the interface with the ports
-	}
-	spec, refusal := resource.SpecRecord(req.Spec, nixos)
-	if refusal != nil || !exists {
-		return spec, fields, apierr.From(refusal)
-	}
-	merged, _, refusal := vmspec.Merge(old, spec, fields)
+
+	merged, _, refusal := vmspec.Merge(record.WrittenSpec(one.VM), req.Spec, fields)
 	if refusal != nil {
-		return nil, nil, apierr.From(refusal)
+		return apierr.From(refusal)
 	}
-	return spec, fields, s.validateSpec(ctx, req.Name, merged)
+	return s.validateSpec(ctx, req.Name, merged)
 }
 
 func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest) (*blixardv1.VM, error) {
@@ -294,7 +275,7 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 }
 
 // validateSpec rejects a spec before it is proposed, with the checks of Apply and with checkVM.
-func (s vmService) validateSpec(ctx context.Context, name string, spec *logv1.VMSpec) error {
+func (s vmService) validateSpec(ctx context.Context, name string, spec *blixardv1.VMSpec) error {
 	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
 		return err
 	}

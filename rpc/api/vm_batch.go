@@ -6,11 +6,9 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 // maxBatch limits how long one call can delay the requests of others.
@@ -32,18 +30,11 @@ func (s vmService) BatchCreateVMs(ctx context.Context, req *blixardv1.BatchCreat
 	for i, c := range changes {
 		result := &blixardv1.CreateVMResult{RequestId: c.RequestID}
 		if refusal, _ := apierr.Refused(c.Err); refusal != nil {
-			result.Error, result.Code = publicRefusal(refusal), uint32(connect.CodeOf(apierr.Wire(c.Err)))
+			result.Error, result.Code = apierr.PublicDetail(refusal), uint32(connect.CodeOf(apierr.Wire(c.Err)))
 		} else {
 			result.Vm = s.convertVM(ctx, c.Response.GetVm())
 		}
 		out.Results[i] = result
 	}
 	return out, nil
-}
-
-// publicRefusal converts a refusal that is a part of an answer.
-func publicRefusal(refusal *logv1.Error) *blixardv1.Error {
-	detail := apierr.PublicDetail(refusal)
-	detail.Field = resource.PublicPath(refusal.Field)
-	return detail
 }

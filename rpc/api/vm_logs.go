@@ -170,7 +170,7 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.uid, l.node, l.log = one.VM.Uid, one.Node.Id, log
-	l.marked = one.VM.Spec.GetImage().GetProgram() != nil
+	l.marked = one.VM.Spec.GetBoot().GetProgram() != nil
 	if l.closed {
 		log.Close()
 	}

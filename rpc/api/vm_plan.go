@@ -48,7 +48,7 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		}
 		outcome := &blixardv1.VMOutcome{Node: o.Node, NoHostReason: o.NoHost}
 		if o.Refusal != nil {
-			outcome.Refusal = publicRefusal(o.Refusal)
+			outcome.Refusal = apierr.PublicDetail(o.Refusal)
 		} else if secret := change.GetCreateSecret(); secret != nil {
 			old := view.Secret(secret.Name)
 			outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, cmd.GetPutSecret().Encrypted)

@@ -323,7 +323,7 @@ func TestVMLifecycle(t *testing.T) {
 // Config.CheckVM runs before anything is proposed.
 func TestCheckVMRunsBeforeProposal(t *testing.T) {
 	n := &rpctest.Node{}
-	n.CheckVM = func(_ context.Context, spec *logv1.VMSpec) error {
+	n.CheckVM = func(_ context.Context, spec *blixardv1.VMSpec) error {
 		if spec.GetProcess().GetArgv()[0] == "/bad" {
 			return apierr.Invalid("spec.process", "line 3: syntax error", "correct it")
 		}

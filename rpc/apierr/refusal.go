@@ -209,16 +209,13 @@ func codeOfReason(reason string) logv1.ErrorCode {
 	return 0
 }
 
-// Public returns an error of the public API, which has a detail of its own. field returns the
-// public name of a field.
-func Public(err error, field func(string) string) error {
+// Public returns an error of the public API, which has a detail of its own.
+func Public(err error) error {
 	var old *connect.Error
 	detail, _ := Refused(err)
 	if detail == nil || !errors.As(err, &old) {
 		return err
 	}
-	detail = proto.CloneOf(detail)
-	detail.Field = field(detail.Field)
 	out := connect.NewError(old.Code(), errors.New((&Refusal{detail}).Error()))
 	maps.Copy(out.Meta(), old.Meta())
 	public := PublicDetail(detail)

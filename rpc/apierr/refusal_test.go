@@ -26,10 +26,10 @@ func TestReasonsOfThePublicAPI(t *testing.T) {
 		refusal := &Refusal{&logv1.Error{Code: code, Reason: "NameOfASentence", Message: "it failed", Field: "a"}}
 		wire := Wire(refusal)
 		wire.(*connect.Error).Meta().Set(RequestIDHeader, "id")
-		public := Public(wire, func(f string) string { return "public." + f })
+		public := Public(wire)
 		reason := public.(*connect.Error).Meta().Get(reasonHeader)
 		detail, id := Refused(public)
-		if detail.GetCode() != code || detail.Reason != reason || detail.Message != "it failed" || detail.Field != "public.a" || id != "id" {
+		if detail.GetCode() != code || detail.Reason != reason || detail.Message != "it failed" || detail.Field != "a" || id != "id" {
 			t.Errorf("%s returns as %v, %s", name, detail, id)
 		}
 		word := strings.ToUpper(connect.CodeOf(public).String())

@@ -22,7 +22,6 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 // Gate decides about the requests that a node receives, and adds tickets to those that it sends.
@@ -87,10 +86,10 @@ func (g *Gate) Reject(w http.ResponseWriter, r *http.Request, err error) {
 	connect.NewErrorWriter().Write(w, r, WireError(r.URL.Path, err))
 }
 
-// WireError converts an error for the caller of a path. The public API has its own details and names of fields.
+// WireError converts an error for the caller of a path. The public API has its own details.
 func WireError(path string, err error) error {
 	if err = apierr.Wire(err); err != nil && IsPublic(path) {
-		return apierr.Public(err, resource.PublicPath)
+		return apierr.Public(err)
 	}
 	return err
 }

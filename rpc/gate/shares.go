@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/socket"
 )
@@ -20,7 +21,7 @@ import (
 
 // ShareGranter lets this host serve a share with the rights of a local process, or returns why it can't.
 // With validateOnly, the host records nothing.
-type ShareGranter func(share *logv1.Share, user socket.Peer, validateOnly bool) error
+type ShareGranter func(share *blixardv1.Share, user socket.Peer, validateOnly bool) error
 
 // AdmitShares returns why the caller's command must not use the shares of users. Otherwise it grants them, unless validateOnly is set.
 func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validateOnly bool) error {
@@ -50,15 +51,15 @@ func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validat
 }
 
 // affectedSpecs returns the spec that a command gives a VM, and then those that the VM may still run with. vm is nil for a new VM.
-func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *logv1.VM, specs []*logv1.VMSpec, err error) {
+func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *logv1.VM, specs []*blixardv1.VMSpec, err error) {
 	var name string
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm:
-		return nil, []*logv1.VMSpec{op.CreateVm.GetSpec()}, nil
+		return nil, []*blixardv1.VMSpec{op.CreateVm.GetSpec()}, nil
 	case *logv1.Command_UpdateVm:
-		name, specs = op.UpdateVm.GetName(), []*logv1.VMSpec{op.UpdateVm.GetSpec()}
+		name, specs = op.UpdateVm.GetName(), []*blixardv1.VMSpec{op.UpdateVm.GetSpec()}
 	case *logv1.Command_RollbackVm:
-		name, specs = op.RollbackVm.GetName(), []*logv1.VMSpec{nil}
+		name, specs = op.RollbackVm.GetName(), []*blixardv1.VMSpec{nil}
 	default: // the spec of a snapshot has no shares
 		return nil, nil, nil
 	}
@@ -78,8 +79,8 @@ func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *
 }
 
 // checkStaysHere returns why a VM, which may be nil, could run on another host. A user id means another person there.
-func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *logv1.VMSpec) error {
-	if spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blixardv1.VMSpec) error {
+	if spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 		return apierr.Invalid("spec.on_host_loss", "a VM with the share of a user can't start on another host", "use wait")
 	}
 	if vm.GetPlacement().GetNodeId() == s.store.Identity().ID {
@@ -99,7 +100,7 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *logv
 }
 
 // RunningSpecs returns the specs of a VM since the one that it was started with. complete is false if the history may lack any of them.
-func RunningSpecs(one *cluster.One) (specs []*logv1.VMSpec, complete bool) {
+func RunningSpecs(one *cluster.One) (specs []*blixardv1.VMSpec, complete bool) {
 	running := one.VM.GetStatus().GetSpecGeneration()
 	complete = running == 0 || running == one.VM.SpecGeneration
 	for _, g := range one.History {
@@ -134,9 +135,9 @@ func (c Caller) isLocalUser(id string) bool {
 	return c.Local && strconv.FormatUint(uint64(c.Peer.UID), 10) == id
 }
 
-func sharesOfUsers(specs []*logv1.VMSpec) (list []*logv1.Share) {
+func sharesOfUsers(specs []*blixardv1.VMSpec) (list []*blixardv1.Share) {
 	for _, spec := range specs {
-		for _, share := range spec.GetShares() {
+		for _, share := range spec.AttachedShares() {
 			if share.GetUser() != "" {
 				list = append(list, share)
 			}
@@ -145,7 +146,7 @@ func sharesOfUsers(specs []*logv1.VMSpec) (list []*logv1.Share) {
 	return list
 }
 
-func refuseShare(share *logv1.Share) error {
+func refuseShare(share *blixardv1.Share) error {
 	return apierr.PermissionDenied(fmt.Sprintf("the share of %s has the rights of the user %s of its host", share.Source, share.User),
 		"repeat the command on that host as that user, without --server; other users can only start, stop and delete such a VM")
 }

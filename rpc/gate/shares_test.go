@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/rpctest"
@@ -31,12 +32,12 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	alone, first := &rpctest.Node{}, &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, alone)
 	rpctest.StartCluster(t, rpctest.NoTLS, first, &rpctest.Node{})
-	plain, shared := &logv1.VMSpec{}, &logv1.VMSpec{Shares: []*logv1.Share{{Source: "/home/ann", User: "1000"}}}
-	vmWith := func(older, newer *logv1.VMSpec, running uint32) *cluster.One {
+	plain, shared := &blixardv1.VMSpec{}, &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/home/ann", User: "1000"}}}
+	vmWith := func(older, newer *blixardv1.VMSpec, running uint32) *cluster.One {
 		return &cluster.One{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
 			Spec: newer, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: running}, Placement: &logv1.Placement{NodeId: alone.ID}}}
 	}
-	update := func(spec *logv1.VMSpec) *logv1.Command {
+	update := func(spec *blixardv1.VMSpec) *logv1.Command {
 		return &logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: spec}}}
 	}
 	create := &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: shared}}}
@@ -63,10 +64,10 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		"roll back to the share":     {vm: vmWith(shared, plain, 2), cmd: rollback},
 		"change after a join":        {node: first, vm: vmWith(plain, shared, 2), cmd: update(plain)},
 		"create after a join":        {node: first, cmd: create, refusal: "only this machine"},
-		"start on another host, too": {vm: vmWith(plain, shared, 2), cmd: update(&logv1.VMSpec{OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE}), refusal: "another host"},
+		"start on another host, too": {vm: vmWith(plain, shared, 2), cmd: update(&blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}), refusal: "another host"},
 	} {
 		grants := 0
-		s := gate.NewSubmitter(backend.Store{Node: nodeWithVM{cmp.Or(c.node, alone), c.vm}}, func(_ *logv1.Share, _ socket.Peer, validateOnly bool) error {
+		s := gate.NewSubmitter(backend.Store{Node: nodeWithVM{cmp.Or(c.node, alone), c.vm}}, func(_ *blixardv1.Share, _ socket.Peer, validateOnly bool) error {
 			if !validateOnly {
 				grants++
 			}
@@ -92,7 +93,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 }
 
 func TestRemovedShareCountsUntilRestart(t *testing.T) {
-	history := []*logv1.Generation{{SpecGeneration: 3}, {SpecGeneration: 2, Spec: &logv1.VMSpec{Shares: []*logv1.Share{{}}}}}
+	history := []*logv1.Generation{{SpecGeneration: 3}, {SpecGeneration: 2, Spec: &blixardv1.VMSpec{Shares: []*blixardv1.Share{{}}}}}
 	for _, c := range []struct {
 		running uint32
 		history []*logv1.Generation

@@ -34,7 +34,7 @@ type ticketFixture struct {
 	t                                      *testing.T
 	leader, follower, first, second, third *rpctest.Node
 	migrations                             *rpctest.EchoMigrations
-	kernel, unused                         *logv1.Artifact
+	kernel, unused                         *blixardv1.ImageRef
 }
 
 func newTicketFixture(t *testing.T, nix bool) *ticketFixture {
@@ -51,11 +51,11 @@ func newTicketFixture(t *testing.T, nix bool) *ticketFixture {
 	}
 	b.World = rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, b.leader, b.follower, b.first, b.second, b.third)
 	b.kernel, b.unused = b.addImage("kernel"), b.addImage("unused")
-	spec := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: b.kernel}}}
+	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: b.kernel}}}
 	if nix {
-		spec = &logv1.VMSpec{Prebuild: 1, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}
+		spec = &blixardv1.VMSpec{Prebuild: 1, Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}
 	}
-	spec.Networks = []*logv1.Interface{{Network: "none"}}
+	spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("none")}}
 	b.BootHost(b.first.ID)
 	vm := b.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}})
 	b.BootHost(b.second.ID)
@@ -78,12 +78,12 @@ func (b *ticketFixture) must(cmd *logv1.Command) *logv1.VM {
 	return r[0].GetVm()
 }
 
-func (b *ticketFixture) addImage(content string) *logv1.Artifact {
-	a := &logv1.Artifact{Digest: rpctest.DigestOf([]byte(content)), Size: uint64(len(content))}
-	if err := b.leader.Artifacts.Put(b.t.Context(), strings.NewReader(content), a.Digest, a.Size); err != nil {
+func (b *ticketFixture) addImage(content string) *blixardv1.ImageRef {
+	a := &blixardv1.ImageRef{Digest: rpctest.DigestOf([]byte(content)), SizeBytes: uint64(len(content))}
+	if err := b.leader.Artifacts.Put(b.t.Context(), strings.NewReader(content), a.Digest, a.SizeBytes); err != nil {
 		b.t.Fatal(err)
 	}
-	b.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: b.leader.ID}}})
+	b.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: b.leader.ID}}})
 	return a
 }
 
@@ -193,7 +193,7 @@ func TestServerNeedsATicketWhileTheHostHasALease(t *testing.T) {
 func TestHostDownloadsOnlyTheImagesOfItsVMs(t *testing.T) {
 	b := newTicketFixture(t, false)
 	for _, n := range []*rpctest.Node{b.first, b.second} {
-		for _, a := range []*logv1.Artifact{b.kernel, b.unused} {
+		for _, a := range []*blixardv1.ImageRef{b.kernel, b.unused} {
 			r, err := n.Server.Hosts.Fetch(t.Context(), &logv1.ArtifactSource{Artifact: a, Addresses: []string{b.leader.Address}})
 			if err == nil {
 				r.Close()

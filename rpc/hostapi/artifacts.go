@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
@@ -130,11 +131,11 @@ func (s service) WriteArtifact(ctx context.Context, stream *connect.ClientStream
 		m, err := chunk.Receive(stream)
 		return m.GetData(), err
 	})
-	return &hostv1.WriteArtifactResponse{}, refusal(s.host.Artifacts.Put(ctx, data, a.Digest, a.Size))
+	return &hostv1.WriteArtifactResponse{}, refusal(s.host.Artifacts.Put(ctx, data, a.Digest, a.SizeBytes))
 }
 
 // WriteArtifact stores an artifact on another node, which verifies it. content sends the data.
-func (c *Client) WriteArtifact(ctx context.Context, host *logv1.Node, a *logv1.Artifact, content func(send func([]byte) error) error) error {
+func (c *Client) WriteArtifact(ctx context.Context, host *logv1.Node, a *blixardv1.ImageRef, content func(send func([]byte) error) error) error {
 	stream, err := c.service(host.Address, "").WriteArtifact(ctx)
 	if err != nil {
 		return callError(host, err)

@@ -21,7 +21,7 @@ func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 	w.BootHost(host.ID)
 	w.Lock()
 	uid := w.Apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
-		Name: "web", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}, Networks: []*logv1.Interface{{Network: "none"}}}}}}).GetVm().GetUid()
+		Name: "web", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}, Interfaces: []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("none")}}}}}}).GetVm().GetUid()
 	w.Unlock()
 	record, err := first.Server.Keys.Ensure(gate.AsServer(t.Context(), first.Status().Identity), "web", "")
 	if err != nil {

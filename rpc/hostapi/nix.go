@@ -58,8 +58,8 @@ func (c *Client) OpenClosure(ctx context.Context, address, storePath string) (io
 }
 
 // CheckFlake returns an error unless a flake is valid as the source of a VM.
-func CheckFlake(f *logv1.Flake) error {
-	return apierr.From(vmspec.ValidateVM("a", &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}}))
+func CheckFlake(f *blixardv1.Flake) error {
+	return apierr.From(vmspec.ValidateVM("a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: f}}))
 }
 
 // evaluateFlake evaluates a flake on the host with a name, which is this node.

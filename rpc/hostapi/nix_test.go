@@ -151,7 +151,7 @@ func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 
 func TestEvaluateFlakeOnAnotherHost(t *testing.T) {
 	want := []*blixardv1.EvaluateFlakeResponse{{Project: "shop"}, {}, {Vm: &blixardv1.FlakeVM{Name: "web"}}}
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true, Flakes: func(f *logv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true, Flakes: func(f *blixardv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error) {
 		if f.Attribute == "broken" {
 			return nil, errors.New("syntax error \xff")
 		}
@@ -159,7 +159,7 @@ func TestEvaluateFlakeOnAnotherHost(t *testing.T) {
 	}}
 	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
 	evaluate := func(attribute string) ([]*blixardv1.EvaluateFlakeResponse, error) {
-		flake := &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:a/b"}, Attribute: attribute}
+		flake := &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:a/b"}, Attribute: attribute}
 		return server.Server.Hosts.EvaluateFlake(t.Context(), w.State.Node(host.ID), &hostv1.EvaluateFlakeRequest{Flake: flake})
 	}
 	equal := func(a, b *blixardv1.EvaluateFlakeResponse) bool { return proto.Equal(a, b) }

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -209,7 +210,7 @@ func bigState(t *testing.T) *cluster.State {
 	arg := strings.Repeat("x", 30000)
 	for i := range 1000 {
 		apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: fmt.Sprint("vm", i),
-			Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/echo", arg}}}}}}})
+			Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/echo", arg}}}}}}})
 	}
 	return state.Freeze()
 }

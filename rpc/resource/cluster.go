@@ -25,7 +25,7 @@ func IsTokenOfNode(t *blixardv1.Token, node string) bool {
 }
 
 // HypervisorName returns the name of a hypervisor as its makers write it.
-func HypervisorName(h blixardv1.Hypervisor) string { return hypervisor.NameOf(logv1.Hypervisor(h)) }
+func HypervisorName(h blixardv1.Hypervisor) string { return hypervisor.NameOf(h) }
 
 // Settings converts the settings of a cluster.
 func Settings(s *logv1.Settings) *blixardv1.Settings {
@@ -33,13 +33,13 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		return durationpb.New(time.Duration(record.FenceWindow(s, lease)))
 	}
 	return &blixardv1.Settings{
-		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()),
-		LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
+		Renew: blixardv1.Milliseconds(s.GetRenewMs()), Lease: blixardv1.Milliseconds(s.GetLeaseMs()),
+		LongLease: blixardv1.Milliseconds(s.GetLongLeaseMs()), KillTime: blixardv1.Milliseconds(s.GetKillMs()),
 		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000,
-		DiskOvercommit: float64(s.GetDiskOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
-		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
-		DefaultCopies: s.GetDefaultCopies(), CopyAbsence: optionalDuration(s.GetCopyAbsenceMs()), CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
-		ServerAbsence: optionalDuration(s.GetServerAbsenceMs()), VerifyInterval: optionalDuration(s.GetVerifyIntervalMs()),
+		DiskOvercommit: float64(s.GetDiskOvercommitMilli()) / 1000, RequestMemory: blixardv1.Milliseconds(s.GetDedupeWindowMs()),
+		MaxVmLease: blixardv1.Milliseconds(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
+		DefaultCopies: s.GetDefaultCopies(), CopyAbsence: blixardv1.Milliseconds(s.GetCopyAbsenceMs()), CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
+		ServerAbsence: blixardv1.Milliseconds(s.GetServerAbsenceMs()), VerifyInterval: blixardv1.Milliseconds(s.GetVerifyIntervalMs()),
 		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
@@ -96,14 +96,14 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 // Pins converts the pins of a cluster.
 func Pins(p *logv1.Pins) *blixardv1.Pins {
 	return &blixardv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules(),
-		Lock: imageRef(p.GetLock())}
+		Lock: p.GetLock()}
 }
 
 // PinsRecord converts the pins in a request.
 func PinsRecord(p *blixardv1.Pins) *logv1.Pins {
 	out := &logv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules()}
 	if l := p.GetLock(); l != nil {
-		out.Lock = &logv1.Artifact{Digest: l.Digest, Size: l.SizeBytes}
+		out.Lock = &blixardv1.ImageRef{Digest: l.Digest, SizeBytes: l.SizeBytes}
 	}
 	return out
 }
@@ -141,8 +141,8 @@ func DiskRecord(p *blixardv1.DiskData) (*logv1.VolumeData, *logv1.Error) {
 	switch p := p.GetPart().(type) {
 	case *blixardv1.DiskData_Header:
 		h := p.Header
-		if h.SizeBytes%mib != 0 {
-			return nil, notWholeMiB("data.header.size_bytes", h.SizeBytes)
+		if err := vmspec.CheckWholeMiB("data.header.size_bytes", h.SizeBytes); err != nil {
+			return nil, err
 		}
 		return &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: &logv1.VolumeHeader{
 			Format: logv1.VolumeFormat(h.Format), SizeMib: h.SizeBytes / mib, Bytes: h.ContentBytes, Name: h.Path}}}, nil

@@ -85,12 +85,12 @@ func (w waitedVM) isObserved() bool { return observedRevision(w.VM) >= w.change 
 func (w waitedVM) inPhase(p logv1.Phase) bool { return w.Status.GetPhase() == p }
 
 func (w waitedVM) restartsAlways() bool {
-	policy := w.Spec.GetRestart()
-	return policy == 0 || policy == logv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	policy := w.Spec.GetRestartPolicy()
+	return policy == 0 || policy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
 }
 
 func (w waitedVM) hasFailedPermanently() bool {
-	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM))
+	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM))
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {

@@ -37,8 +37,8 @@ func TestFulfils(t *testing.T) {
 		"pause":              func(v *logv1.VM) { v.Paused = true },
 		"delete":             func(v *logv1.VM) { v.Deleting = true },
 		"restore":            func(v *logv1.VM) { v.Restore = &logv1.RestoreFrom{Name: "before"} },
-		"never":              func(v *logv1.VM) { v.Spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER },
-		"process":            func(v *logv1.VM) { v.Spec.Source = &logv1.VMSpec_Process{} },
+		"never":              func(v *logv1.VM) { v.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER },
+		"process":            func(v *logv1.VM) { v.Spec.Source = &blixardv1.VMSpec_Process{} },
 		"old-report":         func(v *logv1.VM) { v.Status.AssignmentRevision = 9 },
 		"runs-newest":        func(v *logv1.VM) { v.Status.SpecGeneration = 3 },
 		"build-error":        func(v *logv1.VM) { v.Status.BuildMessage = "error: no" },
@@ -104,7 +104,7 @@ func TestFulfils(t *testing.T) {
 		vm := &logv1.VM{
 			Name: "web", Run: true, Revision: 12, SpecGeneration: 3, SpecRevision: 10, AssignmentRevision: 10,
 			Placement: &logv1.Placement{Node: "n1"}, PreparedNodes: []uint64{2},
-			Spec:   &logv1.VMSpec{MemoryMib: 64, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
+			Spec:   &blixardv1.VMSpec{MemoryBytes: 64 << 20, Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}},
 			Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_RUNNING, Attempt: 1, SpecGeneration: 2, BuiltGeneration: 2, AssignmentRevision: 10},
 		}
 		for name := range strings.FieldsSeq(state) {
@@ -137,7 +137,7 @@ func TestWaitForFinishedVMEndsWhenItsResourcesAreFree(t *testing.T) {
 	for _, deallocated := range []bool{false, true} {
 		vm := &logv1.VM{
 			Run: true, RunGeneration: 1, FinishedRun: 1, Deallocated: deallocated,
-			Spec: &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER}, Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1},
+			Spec: &blixardv1.VMSpec{RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER}, Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1},
 		}
 		if done, err := Fulfils(vm, blixardv1.VMCondition_VM_CONDITION_STOPPED, 0); done != deallocated || err != nil {
 			t.Errorf("deallocated: %t; the wait returns %t, %v", deallocated, done, err)
@@ -149,7 +149,7 @@ func TestWaitForFinishedVMEndsWhenItsResourcesAreFree(t *testing.T) {
 func TestNoWaitHangsAfterChangeOfFinishedVM(t *testing.T) {
 	vm := &logv1.VM{
 		Run: true, RunGeneration: 1, FinishedRun: 1, Deallocated: true, Paused: true, RestartWhenBuilt: true, SpecGeneration: 2, SpecRevision: 9, Revision: 9,
-		Spec:   &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
+		Spec:   &blixardv1.VMSpec{RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER, Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}},
 		Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1, SpecGeneration: 1},
 	}
 	for number, name := range blixardv1.VMCondition_name {

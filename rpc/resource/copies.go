@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -165,7 +166,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		return v.GetOwner() != ""
 	})
 	for _, m := range vm.Spec.GetVolumes() {
-		if !m.Own {
+		if !vmspec.IsOwnMount(m) {
 			continue
 		}
 		v := view.Volume(m.Volume)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -66,11 +67,11 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 
 // hypervisorNotes returns a sentence for each kind of hypervisor.
 func hypervisorNotes(f *logv1.HostFacts) (notes []string) {
-	has := map[logv1.Hypervisor]*logv1.HypervisorFact{}
+	has := map[blixardv1.Hypervisor]*logv1.HypervisorFact{}
 	for _, h := range f.GetHypervisors() {
 		has[h.GetHypervisor()] = h
 	}
-	unusable := map[logv1.Hypervisor]string{}
+	unusable := map[blixardv1.Hypervisor]string{}
 	for _, h := range f.GetUnusableHypervisors() {
 		unusable[h.GetHypervisor()] = h.GetWhy()
 	}

@@ -5,21 +5,22 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestNodeDetailsListHypervisors(t *testing.T) {
 	// This QEMU has all capabilities except two.
-	can := slices.DeleteFunc(hypervisor.Get(logv1.Hypervisor_HYPERVISOR_QEMU).Can().List(), func(c logv1.Capability) bool {
+	can := slices.DeleteFunc(hypervisor.Get(blixardv1.Hypervisor_HYPERVISOR_QEMU).Can().List(), func(c logv1.Capability) bool {
 		return c == logv1.Capability_CAPABILITY_MIGRATE || c == logv1.Capability_CAPABILITY_QCOW2
 	})
 	notes := NodeDetails(&logv1.HostFacts{
 		Nix: true,
 		Kvm: &logv1.KVM{Why: "/dev/kvm is not there"},
 		Hypervisors: []*logv1.HypervisorFact{
-			{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7.2.22", Capabilities: can},
-			{Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER, Version: "1.16.1"},
-			{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Version: "process: no isolation"},
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: "7.2.22", Capabilities: can},
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, Version: "1.16.1"},
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Version: "process: no isolation"},
 		},
 	})
 	want := []string{
@@ -40,12 +41,12 @@ func TestNodeDetailsListHypervisors(t *testing.T) {
 }
 
 func TestNodeDetailsExplainOldAndUnusableHypervisors(t *testing.T) {
-	const firecracker = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	const firecracker = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	notes := NodeDetails(&logv1.HostFacts{
 		Hypervisors: []*logv1.HypervisorFact{
 			{Hypervisor: firecracker, Version: "1.12.1", Kvm: true, Capabilities: hypervisor.Get(firecracker).CanAt("1.12.1").List()},
 		},
-		UnusableHypervisors: []*logv1.UnusableHypervisor{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Why: "no answer"}},
+		UnusableHypervisors: []*logv1.UnusableHypervisor{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Why: "no answer"}},
 	})
 	for _, want := range []string{"QEMU is not usable: no answer", "Firecracker 1.12.1; without snapshot (needs version 1.16)"} {
 		if !slices.Contains(notes, want) {

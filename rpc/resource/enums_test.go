@@ -23,14 +23,8 @@ func TestEnumsHaveSameNumbers(t *testing.T) {
 		{record: logv1.VolumePhase(0), public: blixardv1.VolumePhase(0), renamed: map[string]string{"MAKING": "CREATING"}},
 		{record: logv1.SnapshotState(0), public: blixardv1.SnapshotPhase(0)},
 		{record: logv1.Kind(0), public: blixardv1.Kind(0)},
-		{record: logv1.Hypervisor(0), public: blixardv1.Hypervisor(0)},
-		{record: logv1.Machine(0), public: blixardv1.Machine(0)},
-		{record: logv1.RestartPolicy(0), public: blixardv1.RestartPolicy(0)},
-		{record: logv1.OnHostLoss(0), public: blixardv1.OnHostLoss(0)},
-		{record: logv1.OnUpdate(0), public: blixardv1.OnUpdate(0)},
 		{record: logv1.DrainStep(0), public: blixardv1.DrainStep(0)},
 		{record: logv1.NetworkMode(0), public: blixardv1.NetworkMode(0)},
-		{record: logv1.Protocol(0), public: blixardv1.Protocol(0)},
 	} {
 		values := test.record.Descriptor().Values()
 		prefix := strings.TrimSuffix(string(values.Get(0).Name()), "UNSPECIFIED")

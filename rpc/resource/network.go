@@ -34,16 +34,16 @@ func NetworkSpecRecord(s *blixardv1.NetworkSpec) *logv1.NetworkSpec {
 }
 
 func portRange(r *logv1.PortRange) *blixardv1.PortRange {
-	return &blixardv1.PortRange{Port: r.Port, Count: r.Count, Protocol: blixardv1.Protocol(r.Protocol)}
+	return &blixardv1.PortRange{Port: r.Port, Count: r.Count, Protocol: r.Protocol}
 }
 
 // PortRangeRecord converts a range of ports in a request.
 func PortRangeRecord(r *blixardv1.PortRange) *logv1.PortRange {
-	return &logv1.PortRange{Port: r.GetPort(), Count: r.GetCount(), Protocol: logv1.Protocol(r.GetProtocol())}
+	return &logv1.PortRange{Port: r.GetPort(), Count: r.GetCount(), Protocol: r.GetProtocol()}
 }
 
 func portConflict(c *logv1.PortConflict) *blixardv1.PortConflict {
-	return &blixardv1.PortConflict{Node: c.Node, Port: c.Port, Protocol: blixardv1.Protocol(c.Protocol), Program: c.Program}
+	return &blixardv1.PortConflict{Node: c.Node, Port: c.Port, Protocol: c.Protocol, Program: c.Program}
 }
 
 // unreachablePeers returns the names of the hosts that n can't reach, although both respond to the cluster.

@@ -46,7 +46,7 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 		st.UnreachableSince = h.SilentSince
 	}
 	for _, v := range f.GetHypervisors() {
-		st.Hypervisors = append(st.Hypervisors, &blixardv1.NodeHypervisor{Hypervisor: blixardv1.Hypervisor(v.Hypervisor), Version: v.Version, Kvm: v.Kvm})
+		st.Hypervisors = append(st.Hypervisors, &blixardv1.NodeHypervisor{Hypervisor: v.Hypervisor, Version: v.Version, Kvm: v.Kvm})
 	}
 	return out
 }
@@ -132,7 +132,7 @@ func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 		Spec: &blixardv1.SnapshotSpec{Vm: p.Vm, VmUid: p.VmUid, VmSpec: Spec(p.Spec)},
 		Status: &blixardv1.SnapshotStatus{
 			Phase: blixardv1.SnapshotPhase(p.State), Message: text.Sentence(p.Message), Node: p.Node,
-			Hypervisor: blixardv1.Hypervisor(p.Hypervisor), SizeBytes: p.GetImage().GetSizeBytes(),
+			Hypervisor: p.Hypervisor, SizeBytes: p.GetImage().GetSizeBytes(),
 		},
 	}
 	if i := p.Image; i != nil {
@@ -164,23 +164,22 @@ func convertContainer(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 	return &blixardv1.ContainerConfig{
 		References: c.References, ManifestDigest: c.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
 		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts,
-		Health: convertHealth(c.Health),
+		Health: c.Health,
 	}
 }
 
 // ContainerRecord converts the configuration of an uploaded image. The result has no digest of a manifest, which only a pull can verify.
-func ContainerRecord(c *blixardv1.ContainerConfig) (*logv1.ContainerConfig, *logv1.Error) {
-	spec, refusal := SpecRecord(&blixardv1.VMSpec{Health: c.Health}, false)
+func ContainerRecord(c *blixardv1.ContainerConfig) *logv1.ContainerConfig {
 	return &logv1.ContainerConfig{
 		Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User,
-		StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts, Health: spec.GetHealth(),
-	}, refusal
+		StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts, Health: c.Health,
+	}
 }
 
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
 	return &blixardv1.GuestKernel{
-		Version: k.Version, Kernel: imageRef(k.Kernel), Initrd: imageRef(k.Initrd), Modules: imageRef(k.Modules), CreateTime: k.CreateTime, Pinned: k.Pinned,
+		Version: k.Version, Kernel: k.Kernel, Initrd: k.Initrd, Modules: k.Modules, CreateTime: k.CreateTime, Pinned: k.Pinned,
 	}
 }
 
@@ -197,6 +196,14 @@ func Removal(r *logv1.Removed) *blixardv1.Removal {
 	out := &blixardv1.Removal{Kind: blixardv1.Kind(r.Kind), Name: r.Name, Uid: r.Uid, ExitCode: r.ExitCode}
 	if r.Kind == logv1.Kind_KIND_NODE {
 		out.Uid = cluster.UIDOf(&logv1.Node{Id: r.NodeId})
+	}
+	return out
+}
+
+// Each converts a list.
+func Each[T, U any](list []T, f func(T) U) (out []U) {
+	for _, x := range list {
+		out = append(out, f(x))
 	}
 	return out
 }

@@ -19,10 +19,6 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 	}
 }
 
-func secretMount(m *logv1.SecretMount) *blixardv1.SecretMount {
-	return &blixardv1.SecretMount{Secret: m.Secret, Path: m.Path, Variable: m.Variable, Uid: m.Uid, Gid: m.Gid, Mode: m.Mode}
-}
-
 // HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
 // belong to the state, so they are replaced and not changed.
 func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect()) }

@@ -45,7 +45,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	st, p := vm.GetStatus(), vm.GetPlacement()
 	out := &blixardv1.VMStatus{
 		Phase: blixardv1.VMPhase(st.GetPhase()), Reason: st.GetReason(), Message: text.Sentence(st.GetMessage()), ChangeTime: st.GetChangeTime(),
-		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: blixardv1.Hypervisor(p.GetHypervisor()),
+		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: p.GetHypervisor(),
 		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
@@ -64,7 +64,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		}
 	}
 	if h := vm.GetRunner().GetHypervisor(); h != 0 {
-		out.Hypervisor = blixardv1.Hypervisor(h)
+		out.Hypervisor = h
 	}
 	if st.GetBuildMessage() != "" {
 		if out.Build == nil {
@@ -86,7 +86,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		out.LastFailure = &blixardv1.VMFailure{Start: f.Attempt, Reason: f.Reason, Message: f.Message, ExitCode: proto.Int32(f.ExitCode), Time: f.Time}
 	}
 	for i, a := range vm.Attachments {
-		if i < len(vm.GetSpec().GetNetworks()) { // the others were of earlier specs
+		if i < len(vm.GetSpec().NetworkInterfaces()) { // the others were of earlier specs
 			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{
 				Network: a.Network, Address: a.Address, Address6: a.Address6, Mac: a.Mac, ServiceAddress: a.ServiceAddress, ServiceAddress6: a.ServiceAddress6,
 			})
@@ -118,7 +118,7 @@ func convertBoot(st *logv1.VMStatus) *blixardv1.BootReport {
 func isResizing(vm *logv1.VM) bool {
 	st := vm.GetStatus()
 	boot := st.GetBootedMemoryMib()
-	return boot != 0 && vm.Run && !vm.Paused && st.GetMemoryMessage() == "" && st.GetMemoryMib() != min(vm.GetSpec().GetMemoryMib(), boot)
+	return boot != 0 && vm.Run && !vm.Paused && st.GetMemoryMessage() == "" && st.GetMemoryMib() != min(vm.GetSpec().MemoryMiB(), boot)
 }
 
 // exitedCleanly reports whether a VM's program exited with code 0.
@@ -203,7 +203,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 		out := &blixardv1.VMGeneration{
 			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner,
 				g.SpecGeneration, nodeName),
-			Packages: packages(g.Runner), WritableLayer: g.Spec.GetImage().GetProgram().GetWritableLayer(),
+			Packages: packages(g.Runner), WritableLayer: g.Spec.GetBoot().GetProgram().GetWritableLayer(),
 		}
 		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC
 			out.EffectiveSpec = Spec(g.Spec)

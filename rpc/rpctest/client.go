@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
@@ -36,8 +35,8 @@ func MemberClient(c *client.Client) logv1connect.MemberServiceClient {
 }
 
 // ProcessSpec returns the record of a small VM.
-func ProcessSpec() *logv1.VMSpec {
-	return &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sleep", "1"}}}}
+func ProcessSpec() *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/sleep", "1"}}}}
 }
 
 // PublicSpec returns the public spec of a small VM.

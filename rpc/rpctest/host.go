@@ -16,7 +16,6 @@ import (
 	"time"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -192,7 +191,7 @@ func (f Closures) ExportClosure(ctx context.Context, path string, w io.Writer) e
 }
 
 // Flakes evaluates flakes.
-type Flakes func(*logv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error)
+type Flakes func(*blixardv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error)
 
 func (f Flakes) EvaluateFlake(_ context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
 	return f(req.Flake)

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // World is a cluster without Raft: one state that its nodes share. Hold its lock to use the fields
@@ -93,7 +94,7 @@ func (w *World) BootHost(id uint64) {
 		NodeId: id, BootId: fmt.Sprint("boot", id),
 		Facts: &logv1.HostFacts{
 			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
-			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
+			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}},
 			HoldsForks:  true, Nix: true, DiskFiles: true,
 		}}}})
 }

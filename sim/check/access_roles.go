@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -49,7 +50,7 @@ func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 	case *logv1.PutSecretOp:
 		g.possible = newest.Any(r, g.hasReached)
 		g.users(func(vm *logv1.VM) bool {
-			return slices.ContainsFunc(vm.Spec.Secrets, func(m *logv1.SecretMount) bool { return m.Secret == op.Name })
+			return slices.ContainsFunc(vm.Spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
 		})
 	case *logv1.CreateVolumeOp, *logv1.VerifyVolumeOp, *logv1.DeleteSecretOp, *logv1.SetKernelOp:
 	default:
@@ -70,7 +71,7 @@ type guard struct {
 	certain, possible bool
 }
 
-func reachesHost(s *logv1.VMSpec) bool {
+func reachesHost(s *blixardv1.VMSpec) bool {
 	return s.GetProcess() != nil || s.GetNixos() != nil || s.GetFlake() != nil || len(s.GetShares())+len(s.GetDevices()) > 0
 }
 
@@ -89,12 +90,12 @@ func (g *guard) users(matches func(*logv1.VM) bool) {
 	})
 }
 
-func (g *guard) newVM(name string, s *logv1.VMSpec) {
+func (g *guard) newVM(name string, s *blixardv1.VMSpec) {
 	g.certain = newest.Named[*logv1.HostKey](g.Records, name) != nil
 	g.spec(s)
 }
 
-func (g *guard) spec(s *logv1.VMSpec) {
+func (g *guard) spec(s *blixardv1.VMSpec) {
 	g.certain = g.certain || reachesHost(s)
 	g.possible = g.possible || len(s.GetVolumes()) > 0 || s.GetHealth() != nil
 }

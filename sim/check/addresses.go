@@ -114,7 +114,7 @@ func (ck *addressesChecker) loadState(w *env, n *newest.State) {
 
 // checkAttachments checks that each interface has the network and the fixed addresses of its spec.
 func checkAttachments(w *env, n *newest.State, vm *logv1.VM) {
-	for i, want := range vm.GetSpec().GetNetworks() {
+	for i, want := range vm.GetSpec().NetworkInterfaces() {
 		var a *logv1.Attachment
 		if i < len(vm.Attachments) {
 			a = vm.Attachments[i]

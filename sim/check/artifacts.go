@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -45,9 +46,9 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 	}
 	w.checks["artifacts"]++
 	needed := map[string]uint32{}
-	need := func(spec *logv1.VMSpec, pins *logv1.Pins) {
-		image := spec.GetImage()
-		files := []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure(), pins.GetLock()}
+	need := func(spec *blixardv1.VMSpec, pins *logv1.Pins) {
+		image := spec.GetBoot()
+		files := []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd(), spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure(), pins.GetLock()}
 		for _, d := range image.GetDisks() {
 			files = append(files, d.Source)
 		}

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -123,7 +124,7 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 	case vm == nil:
 	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
 		node, disk := n.Nodes[vm.Placement.NodeId], reservedDisk(vm.Spec, n.Meta.Settings)
-		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib) &&
+		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) &&
 			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
 	case err.GetReason() == "VolumeWritten":
 		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
@@ -264,7 +265,7 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		if p == nil {
 			continue
 		}
-		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetImage().GetProgram() != nil) {
+		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil) {
 			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
 		}
 		if vm.Deallocated {
@@ -272,9 +273,9 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		}
 		runs := vm.GetStatus().GetSpecGeneration()
 		for _, spec := range ck.runnableSpecs(v, vm) {
-			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMib || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMib) {
+			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMiB() || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMiB()) {
 				w.FailRun("what is accounted is what was asked", "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
-					vm.Name, spec.Vcpus, spec.MemoryMib, p.Vcpus, p.MemoryMib)
+					vm.Name, spec.Vcpus, spec.MemoryMiB(), p.Vcpus, p.MemoryMib)
 			}
 		}
 	}
@@ -283,14 +284,14 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 
 // runnableSpecs returns the specs that a VM may run: the newest, the running one and those between.
 // If the newest is not built, the last built one is included.
-func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv1.VMSpec {
+func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*blixardv1.VMSpec {
 	at := incarnation{vm.Uid, vm.Placement.Incarnation.GetIndex()}
 	since, ok := ck.since[at]
 	if !ok || vm.SpecGeneration < since {
 		since = vm.SpecGeneration
 		ck.since[at] = since
 	}
-	list, runs := []*logv1.VMSpec{vm.Spec}, vm.GetStatus().GetSpecGeneration()
+	list, runs := []*blixardv1.VMSpec{vm.Spec}, vm.GetStatus().GetSpecGeneration()
 	if runs == vm.SpecGeneration {
 		return list
 	}
@@ -307,23 +308,23 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv
 }
 
 // isInVolume reports whether a VM's own disk is kept in a volume, which has reservations of its own.
-func isInVolume(s *logv1.VMSpec, d *logv1.Disk) bool {
-	return slices.ContainsFunc(s.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Disk == d.Name })
+func isInVolume(s *blixardv1.VMSpec, d *blixardv1.Disk) bool {
+	return slices.ContainsFunc(s.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Disk == d.Name })
 }
 
 // plainDiskMiB returns the size of a spec's disks, without writable layers and those in volumes.
-func plainDiskMiB(s *logv1.VMSpec) uint64 {
+func plainDiskMiB(s *blixardv1.VMSpec) uint64 {
 	if vmspec.NixBuilt(s) && len(s.Volumes) > 0 {
 		return 0
 	}
-	mib := s.GetFlake().GetConfig().GetDiskMib()
-	for _, d := range s.GetImage().GetDisks() {
+	mib := s.GetFlake().GetConfig().DiskMiB()
+	for _, d := range s.GetBoot().GetDisks() {
 		if d.Name != bootspec.WritableLayerDisk && !isInVolume(s, d) {
-			mib += d.SizeMib
+			mib += d.SizeMiB()
 		}
 	}
-	for _, v := range s.GetNixos().GetVolumes() {
-		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
+	for _, v := range s.GetNixos().GetDisks() {
+		mib += v.SizeMiB()
 	}
 	return mib
 }

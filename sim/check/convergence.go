@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -129,9 +130,9 @@ func (s missingSince) findOverdue(w *env) (long string) {
 // blixard command does.
 func (w *env) checkWrite(name string) bool {
 	w.clients.RefreshRevision()
-	op := w.clients.Do(&client.Operation{Verb: client.Create, Name: name, Spec: &logv1.VMSpec{
-		Vcpus: 1, MemoryMib: 32, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
-		Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/vm"}}},
+	op := w.clients.Do(&client.Operation{Verb: client.Create, Name: name, Spec: &blixardv1.VMSpec{
+		Vcpus: 1, MemoryBytes: 32 * blixardv1.MiB, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS,
+		Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
 	}})
 	if !w.IsOver() && (op.Unknown || op.Error != nil || time.Duration(op.Return-op.Call) > writeTimeLimit+w.lateMessageWindow()) {
 		w.FailRun("writes succeed after healing", "%v after %v: %v\n%s", op, time.Duration(w.Now-op.Call), op.Error, w.DescribeNodes())
@@ -252,7 +253,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	case st.GetLastFailure().GetReason() == vmm.Rebooted:
 		return at("has a reboot counted as a failure")
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
-		(!vm.Run || vm.Spec.Restart == logv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
+		(!vm.Run || vm.Spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
 		return at("has ended, and is not deleted")
 	case !vm.Deallocated && (!vm.Run || record.HasFinished(vm)):
 		return at("has ended, and is not deallocated")
@@ -266,16 +267,16 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			return at(fmt.Sprint("waits, and a host has room: ", e.Verdicts))
 		}
 	case n == 0 && st.GetReason() == "DiskMissing" && w.disks.lacksDisk(w, vm): // its owner is to decide
-	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
+	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
 	case n == 0 && w.waitsForPort(v, vm):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
-	case vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
+	case vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
 		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED ||
 			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted || st.GetReason() == vmm.HostShutdown {
 			return at("has ended")
 		}
-		if !newest.HasUsedAllRestarts(vm) && !newest.ForbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") ||
+		if !newest.HasUsedAllRestarts(vm) && !newest.ForbidsRestart(vm.Spec.RestartPolicy, st.ExitCode == 0 && st.Reason == "Exited") ||
 			st.Reason == "Lapsed" || st.Reason == "HostRestarted" {
 			return at("has ended, and must be started again")
 		}
@@ -336,7 +337,7 @@ func healthMismatch(vm *logv1.VM, g *world.Guest) string {
 	want := logv1.HealthState_HEALTH_STATE_HEALTHY
 	if g.Unhealthy {
 		want = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		if vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER && vm.Spec.Health.GetCommand() == nil {
+		if vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && vm.Spec.Health.GetCommand() == nil {
 			return "is sick, and runs on"
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
@@ -268,15 +269,15 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 			}
 			continue
 		}
-		for _, d := range c.Old.GetSpec().GetImage().GetDisks() {
-			isImage := c.Old.Spec.GetImage().Program != nil && d.ReadOnly && d.Source != nil // has no bytes of the VM
+		for _, d := range c.Old.GetSpec().GetBoot().GetDisks() {
+			isImage := c.Old.Spec.GetBoot().Program != nil && d.ReadOnly && d.Source != nil // has no bytes of the VM
 			if isImage && strings.HasPrefix(d.Name, "files-") {
 				continue // the copy for a mount goes with that mount
 			}
-			isKept := func(o *logv1.Disk) bool {
-				return o.Name == d.Name && (isImage && d.Name == "root" || o.SizeMib >= d.SizeMib)
+			isKept := func(o *blixardv1.Disk) bool {
+				return o.Name == d.Name && (isImage && d.Name == "root" || o.SizeMiB() >= d.SizeMiB())
 			}
-			if !slices.ContainsFunc(c.New.Spec.GetImage().GetDisks(), isKept) {
+			if !slices.ContainsFunc(c.New.Spec.GetBoot().GetDisks(), isKept) {
 				w.FailRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec", n.Index, c.Name, d.Name)
 			}
 		}

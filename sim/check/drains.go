@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -103,10 +104,10 @@ func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 		usable = usable && !o.Host.GetFacts().GetDiskHangs()
 		// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
-		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool {
+		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool {
 			return !slices.ContainsFunc(n.Volumes[m.Volume].GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })
 		})
 		return usable && hasData &&
-			o.Id != vm.Placement.NodeId && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) && fit.HasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+			o.Id != vm.Placement.NodeId && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) && fit.HasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB())
 	})
 }

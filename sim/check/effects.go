@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -84,7 +85,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 func userFields(vm *logv1.VM) *logv1.VM {
 	return &logv1.VM{
 		Uid: vm.Uid, SpecGeneration: vm.SpecGeneration, RunGeneration: vm.RunGeneration, Pins: vm.Pins, Tags: vm.Tags,
-		Attachments: vm.Attachments[:min(len(vm.Attachments), len(vm.Spec.Networks))],
+		Attachments: vm.Attachments[:min(len(vm.Attachments), len(vm.Spec.NetworkInterfaces()))],
 	}
 }
 
@@ -120,7 +121,7 @@ func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool 
 	op := cmd.GetUpdateVm()
 	spec := n.VMs[op.GetName()].GetSpec()
 	return op != nil && strings.HasPrefix(err.GetReason(), "CopiesWith") && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
-		!slices.ContainsFunc(spec.GetVolumes(), (*logv1.VolumeMount).GetOwn)
+		!slices.ContainsFunc(spec.GetVolumes(), vmspec.IsOwnMount)
 }
 
 // hasRequestedValues reports whether the result of an accepted command is what its client asked for.

@@ -17,7 +17,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if staysOnHost(vm) && w.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
 		return true // its owner is to decide
 	}
-	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
+	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMiB()
 	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), [][]uint64(nil)
 	for _, m := range vm.Spec.Volumes {
 		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
@@ -39,7 +39,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if vm.Runner == nil {
 		for _, g := range slices.Backward(v.History(vm.Name)) {
 			if g.Runner != nil { // this spec runs until the newest is built
-				vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMib)
+				vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMiB())
 				break
 			}
 		}
@@ -59,7 +59,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		fits := fit.HasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
 			!slices.ContainsFunc(only, func(ids []uint64) bool { return !slices.Contains(ids, n.Id) }) && fit.HasFreePortsAndDevices(v, n, vm) &&
 			fit.HasLabels(n, vm) && fit.HasFeatures(n, vm) && !fit.MayBeCutOff(n, vm, v.Node) &&
-			(len(vm.Spec.Shares) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.Shares))
+			(len(vm.Spec.AttachedShares()) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.AttachedShares()))
 		ok = ok && !fits
 		return true
 	})

@@ -41,7 +41,7 @@ func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 		ck.shutdowns[dir] = s
 	}
 	if a.Verb == vmm.Stop {
-		s.deadline = now + int64(cmp.Or(as.GetSpec().GetStopGraceMs(), dir.StopGraceMs))*int64(time.Millisecond)
+		s.deadline = now + int64(cmp.Or(as.GetSpec().StopGraceMs(), dir.StopGraceMs))*int64(time.Millisecond)
 		if grace, ok := newest.OrderedGrace(as, a.Instance.Index, dir.RunGeneration); ok {
 			s.deadline = now + grace
 		}

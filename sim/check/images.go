@@ -67,7 +67,7 @@ func (ck *imagesChecker) onEntry(w *env, n *newest.State, changes []cluster.Chan
 		}
 	}
 	for _, c := range n.ChangedVMs {
-		if c.New.GetWrittenSpec().GetContainer() != nil {
+		if c.New.GetWrittenSpec().GetImage() != nil {
 			ck.checkVM(w, n, c)
 		}
 	}
@@ -90,14 +90,14 @@ func (ck *imagesChecker) checkTag(w *env, n *newest.State, tag, digest string) {
 
 func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
 	w.checks["images"]++
-	was, is := c.Old.GetSpec().GetImage(), c.New.Spec.GetImage()
+	was, is := c.Old.GetSpec().GetBoot(), c.New.Spec.GetBoot()
 	root := bootspec.RootOf(is).GetSource().GetDigest()
 	if c.Old.GetUid() != c.New.Uid {
-		tag, _ := vmspec.ImageReference("", c.New.WrittenSpec.GetContainer().Reference)
+		tag, _ := vmspec.ImageReference("", c.New.WrittenSpec.GetImage().Reference)
 		if digests := ck.resolveTag(tag); !slices.Contains(digests, root) {
 			w.FailRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.Index, c.Name, root, tag, digests)
 		}
-	} else if c.Old.WrittenSpec.GetContainer() != nil &&
+	} else if c.Old.WrittenSpec.GetImage() != nil &&
 		(root != bootspec.RootOf(was).Source.Digest && c.Old.SpecGeneration == c.New.SpecGeneration || is.Kernel.Digest != was.Kernel.Digest) {
 		w.FailRun(KeepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
 	}

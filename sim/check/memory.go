@@ -61,7 +61,7 @@ func balloonMismatch(vm *logv1.VM, g *world.Guest) string {
 	if st.BootedMemoryMib != g.BootMiB || st.MemoryMib != g.MemoryMiB {
 		return fmt.Sprintf("is said to have %d of %d MiB, and has %d of %d", st.MemoryMib, st.BootedMemoryMib, g.MemoryMiB, g.BootMiB)
 	}
-	if want := min(vm.Spec.MemoryMib, g.BootMiB); !g.Greedy && g.MemoryMiB != want {
+	if want := min(vm.Spec.MemoryMiB(), g.BootMiB); !g.Greedy && g.MemoryMiB != want {
 		return fmt.Sprintf("has %d MiB, and should have %d", g.MemoryMiB, want)
 	}
 	return ""

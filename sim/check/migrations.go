@@ -194,7 +194,7 @@ func (ck *migrationsChecker) onGuestStart(w *env, g *world.Guest) {
 // checkTarget checks that a live migration of an image begins only between equal versions of QEMU.
 func (ck *migrationsChecker) checkTarget(w *env, n *newest.State, vm *logv1.VM) {
 	m := vm.GetMigration()
-	if m.GetId() != n.Index || m.Offline || vm.Spec.GetImage() == nil {
+	if m.GetId() != n.Index || m.Offline || vm.Spec.GetBoot() == nil {
 		return
 	}
 	version := func(p *logv1.Placement) string { return n.Nodes[p.NodeId].Host.Facts.Hypervisors[0].Version }

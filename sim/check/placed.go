@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -91,7 +92,7 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 			continue
 		}
 		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
-			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(n, o, vm.Placement.NodeId) {
+			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMiB() <= vm.Spec.MemoryMiB() && len(o.Spec.Require) == 0 && !waitsForDisk(n, o, vm.Placement.NodeId) {
 			w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
 				n.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, o.Name, o.Spec.Priority)
 		}
@@ -104,7 +105,7 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 func waitsForDisk(n *newest.State, vm *logv1.VM, node uint64) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
 		elsewhere := d.Made && d.NodeId != node
-		if vm.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		if vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 			return elsewhere && d.NodeId < n.Meta.GetRestored() && n.Nodes[d.NodeId].GetHost().GetRefusedBoot() != ""
 		}
 		return elsewhere || d.Missing != ""

@@ -3,6 +3,7 @@ package check
 import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm"
@@ -24,7 +25,7 @@ type policyChecker struct {
 // policyRecord is a restart policy, and the first spec generation with it.
 type policyRecord struct {
 	generation uint32
-	policy     logv1.RestartPolicy
+	policy     blixardv1.RestartPolicy
 }
 
 func (ck *policyChecker) subscribe(w *env) {
@@ -52,14 +53,14 @@ func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
 	case was == nil:
 		reported := (st.Reason == "Exited" || st.Reason == "Crashed") && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
 		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) &&
-			newest.ForbidsRestart(vm.Spec.Restart, st.Phase == logv1.Phase_PHASE_STOPPED) {
+			newest.ForbidsRestart(vm.Spec.RestartPolicy, st.Phase == logv1.Phase_PHASE_STOPPED) {
 			ck.finished[vm.Uid] = vm
 		}
-	case was.RunGeneration != vm.RunGeneration || was.Spec.Restart != vm.Spec.Restart:
+	case was.RunGeneration != vm.RunGeneration || was.Spec.RestartPolicy != vm.Spec.RestartPolicy:
 		delete(ck.finished, vm.Uid)
 	case p != nil && !samePlacement(was, vm):
 		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s",
-			n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.Restart)
+			n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.RestartPolicy)
 	}
 }
 
@@ -72,7 +73,7 @@ func (ck *policyChecker) loadState(n *newest.State) {
 
 func (ck *policyChecker) recordPolicy(vm *logv1.VM) {
 	list := ck.policies[vm.Uid]
-	if s := (policyRecord{vm.SpecGeneration, vm.GetSpec().GetRestart()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
+	if s := (policyRecord{vm.SpecGeneration, vm.GetSpec().GetRestartPolicy()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
 		ck.policies[vm.Uid] = append(list, s)
 	}
 }
@@ -98,7 +99,7 @@ type finalExit struct {
 
 	// The newest spec at the time of the exit. The host may apply this policy before it runs this spec.
 	generation uint32
-	policy     logv1.RestartPolicy
+	policy     blixardv1.RestartPolicy
 }
 
 // onExit records the exit that a shim has written.
@@ -113,7 +114,7 @@ func (ck *policyChecker) onExit(w *env, d *world.Dir) {
 		o.exitedCleanly = !d.Unhealthy && d.Exit.Reason == shim.ReasonExited && d.Exit.Code == 0
 		if n := &w.Newest; n.VMs != nil {
 			vm := n.VMByUID(d.UID)
-			o.generation, o.policy = vm.GetSpecGeneration(), vm.GetSpec().GetRestart()
+			o.generation, o.policy = vm.GetSpecGeneration(), vm.GetSpec().GetRestartPolicy()
 		}
 		ck.lastExit[d.UID] = o
 	}
@@ -150,7 +151,7 @@ func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
 	}
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
 	if newest.ForbidsRestart(g.Dir.Policy, o.exitedCleanly) && newest.ForbidsRestart(o.policy, o.exitedCleanly) &&
-		newest.ForbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
+		newest.ForbidsRestart(vm.GetSpec().GetRestartPolicy(), o.exitedCleanly) {
 		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			g.Machine.Name, g.Instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}

@@ -4,18 +4,19 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A restart is valid under the policy of any spec that the host may have received, and no other.
 func TestPolicyConsidersLaterSpecs(t *testing.T) {
 	const (
-		never  = logv1.RestartPolicy_RESTART_POLICY_NEVER
-		always = logv1.RestartPolicy_RESTART_POLICY_ALWAYS
-		onFail = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+		never  = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		always = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+		onFail = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	)
 	ck := policyChecker{policies: map[string][]policyRecord{}}
-	for i, p := range []logv1.RestartPolicy{never, never, always, always, never, onFail} {
-		ck.recordPolicy(&logv1.VM{Uid: "a", SpecGeneration: uint32(i + 1), Spec: &logv1.VMSpec{Restart: p}})
+	for i, p := range []blixardv1.RestartPolicy{never, never, always, always, never, onFail} {
+		ck.recordPolicy(&logv1.VM{Uid: "a", SpecGeneration: uint32(i + 1), Spec: &blixardv1.VMSpec{RestartPolicy: p}})
 	}
 	for _, c := range []struct {
 		since      uint32

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -88,7 +89,7 @@ func isStranded(n *newest.State, vm *logv1.VM) bool {
 		return false
 	}
 	host, spec := n.Nodes[vm.Placement.NodeId], vm.Spec
-	hasData := spec.GetImage() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.Shares) > 0
-	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
+	hasData := spec.GetBoot() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.AttachedShares()) > 0
+	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
 		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0
 }

@@ -322,7 +322,7 @@ func checkCopyNodes(w *env, n *newest.State, vm *logv1.VM) {
 	var want []uint64
 	for _, node := range world.SortedValues(n.Nodes) {
 		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isInSyncOn(n.Volumes[h.Volume], node.Id) }
-		if len(vm.Volumes) > 0 && len(vm.Disks)+len(vm.Spec.Shares) == 0 && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
+		if len(vm.Volumes) > 0 && len(vm.Disks)+len(vm.Spec.AttachedShares()) == 0 && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
 			want = append(want, node.Id)
 		}
 	}

@@ -112,7 +112,7 @@ func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool 
 		}
 		hasFile := func(o *logv1.ClusterVolume) bool { return m.Volumes[o.Uid] != nil || copies.On(o, m.ID) != nil }
 		return !slices.ContainsFunc(group, hasFile) && (writer == nil || fit.HasLabels(n, writer) && fit.HasFeatures(n, writer) &&
-			!fit.MayBeCutOff(n, writer, state.Node) && fit.HasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMib <= m.Capacity.MemoryMib)
+			!fit.MayBeCutOff(n, writer, state.Node) && fit.HasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMiB() <= m.Capacity.MemoryMib)
 	})
 }
 

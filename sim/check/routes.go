@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -109,13 +110,13 @@ func peersOf(plan *netplan.Plan) (ids []uint64) {
 
 // forwardsOf returns a VM's published ports, in each address family.
 func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
-	for i, w := range vm.Spec.Networks {
+	for i, w := range vm.Spec.NetworkInterfaces() {
 		for _, p := range w.Ports {
 			if vm.Deleting || vm.Deallocated {
 				continue
 			}
 			ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.HostPort), Last: uint16(p.HostPort + max(p.Count, 1) - 1)}
-			if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+			if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 				ports.Protocol = netplan.UDP
 			}
 			for _, family := range [][2]string{{"0.0.0.0", vm.Attachments[i].Address}, {"::", vm.Attachments[i].Address6}} {
@@ -152,12 +153,12 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 	misses := func(from, to uint64) bool {
 		return slices.Contains(n.Nodes[from].Host.Network.GetUnreachablePeers(), to)
 	}
-	for _, a := range vm.Attachments[:len(vm.Spec.Networks)] {
+	for _, a := range vm.Attachments[:len(vm.Spec.NetworkInterfaces())] {
 		var hosts []uint64 // of the other VMs
 		missed := ""
 		for _, other := range world.SortedValues(n.VMs) {
 			p := other.Placement
-			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.Networks, func(i *logv1.Interface) bool { return i.GetNetwork() == a.Network }) {
+			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.NetworkInterfaces(), func(i *blixardv1.Interface) bool { return i.GetNetwork() == a.Network }) {
 				continue
 			}
 			hosts = append(hosts, p.NodeId)
@@ -220,7 +221,7 @@ func expectedPlan(v *cluster.State, self uint64) entries {
 			e.add("network", n.Name, n.Spec.Cidr, n.Spec.Cidr6, n.Spec.Internal)
 		}
 		for _, r := range n.Spec.HostPorts {
-			e.add("host ports", n.Name, r.Port, r.Port+r.Count-1, r.Protocol == logv1.Protocol_PROTOCOL_UDP)
+			e.add("host ports", n.Name, r.Port, r.Port+r.Count-1, r.Protocol == blixardv1.Protocol_PROTOCOL_UDP)
 		}
 	}
 	for n := range v.Nodes {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -23,7 +24,7 @@ const (
 type secretsChecker struct {
 	values map[string][]byte
 	// specs has the secrets of each generation of a VM, by uid.
-	specs map[string]map[uint32][]*logv1.SecretMount
+	specs map[string]map[uint32][]*blixardv1.SecretMount
 }
 
 func (ck *secretsChecker) subscribe(w *env) {
@@ -38,7 +39,7 @@ func (ck *secretsChecker) subscribe(w *env) {
 
 // loadState starts the model from a state whose entries the checker has not seen.
 func (ck *secretsChecker) loadState(s *cluster.State) {
-	*ck = secretsChecker{values: map[string][]byte{}, specs: map[string]map[uint32][]*logv1.SecretMount{}}
+	*ck = secretsChecker{values: map[string][]byte{}, specs: map[string]map[uint32][]*blixardv1.SecretMount{}}
 	for _, r := range s.Secrets() {
 		ck.values[r.Name] = r.Encrypted
 	}
@@ -52,9 +53,9 @@ func (ck *secretsChecker) loadState(s *cluster.State) {
 }
 
 // addSpec records a generation of a VM, and reports whether that or an earlier one has secrets.
-func (ck *secretsChecker) addSpec(uid string, generation uint32, spec *logv1.VMSpec) bool {
+func (ck *secretsChecker) addSpec(uid string, generation uint32, spec *blixardv1.VMSpec) bool {
 	if ck.specs[uid] == nil && len(spec.Secrets) > 0 {
-		ck.specs[uid] = map[uint32][]*logv1.SecretMount{}
+		ck.specs[uid] = map[uint32][]*blixardv1.SecretMount{}
 	}
 	if ck.specs[uid] != nil {
 		ck.specs[uid][generation] = spec.Secrets
@@ -80,7 +81,7 @@ func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
 		used, st := vm.Spec.Secrets, vm.Status
 		if cmd.GetDeleteSecret() != nil && vm.Placement != nil && st.GetPhase() == logv1.Phase_PHASE_RUNNING {
-			used = slices.Concat(used, slices.DeleteFunc(slices.Clone(ck.specs[vm.Uid][st.SpecGeneration]), func(m *logv1.SecretMount) bool {
+			used = slices.Concat(used, slices.DeleteFunc(slices.Clone(ck.specs[vm.Uid][st.SpecGeneration]), func(m *blixardv1.SecretMount) bool {
 				return m.Secret != cmd.GetDeleteSecret().Name
 			}))
 		}
@@ -156,8 +157,8 @@ func checkSecretReaders(w *world.World, s *cluster.State) {
 
 // hasUsedSecret reports whether the spec of a VM, or an earlier one, has a secret.
 func hasUsedSecret(s *cluster.State, vm *logv1.VM, secret string) bool {
-	has := func(spec *logv1.VMSpec) bool {
-		return slices.ContainsFunc(spec.Secrets, func(m *logv1.SecretMount) bool { return m.Secret == secret })
+	has := func(spec *blixardv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == secret })
 	}
 	return has(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return has(g.Spec) })
 }

@@ -111,7 +111,7 @@ func (ck *servicesChecker) noteStops(uid string) {
 // checkAddresses compares a VM's addresses with those of all VMs, and with its own before the entry.
 func (ck *servicesChecker) checkAddresses(old, vm *logv1.VM) {
 	for i, a := range vm.Attachments {
-		if needsOne := vm.Spec.Service != "" && fit.IsRouted(a) && i < len(vm.Spec.Networks); needsOne != (a.ServiceAddress != "") {
+		if needsOne := vm.Spec.Service != "" && fit.IsRouted(a) && i < len(vm.Spec.NetworkInterfaces()); needsOne != (a.ServiceAddress != "") {
 			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, a)
 		}
 		for _, other := range append(world.SortedValues(ck.Newest.VMs), old) {
@@ -144,7 +144,7 @@ func HasStandIn(n *newest.State, vm *logv1.VM) bool {
 
 func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
 	s := vm.Spec
-	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && len(s.Networks) > 0 && len(s.Volumes)+len(s.Shares) == 0 && vm.StandInFor == "" {
+	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && len(s.NetworkInterfaces()) > 0 && len(s.Volumes)+len(s.AttachedShares()) == 0 && vm.StandInFor == "" {
 		ck.FailRun(KeepsLastReplica, "index %d: %s leaves %s, and no other replica of %s is healthy", ck.Newest.Index, vm.Name, vm.Placement.Node, s.Service)
 	}
 }
@@ -173,12 +173,12 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 	}
 	g, s, spec := dir.Guest, *ck.stops[dir.Guest], a.Assignment.GetSpec()
 	ck.stops[g].index = 0 // only the first signal counts
-	grace := spec.GetStopGraceMs()
+	grace := spec.StopGraceMs()
 	if _, ordered := newest.OrderedGrace(a.Assignment, a.Instance.Index, dir.RunGeneration); ordered {
 		grace = a.Assignment.PowerOrder.GetStopGraceMs()
 	}
 	wasUp := s.wasUp && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
-	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.Networks) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
+	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
 		return
 	}
 	ck.checks["services"]++

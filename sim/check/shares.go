@@ -20,7 +20,7 @@ func (ck *sharesChecker) subscribe(w *env) {
 // onEntry checks the VMs that an entry has placed, or given another spec.
 func (ck *sharesChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
-		if len(c.New.GetSpec().GetShares()) == 0 {
+		if len(c.New.GetSpec().AttachedShares()) == 0 {
 			continue
 		}
 		for _, p := range []*logv1.Placement{c.New.GetPlacement(), c.New.GetMigration().GetOther()} {
@@ -30,9 +30,9 @@ func (ck *sharesChecker) onEntry(w *env, n *newest.State) {
 				continue
 			}
 			w.checks["shares"]++
-			if !m.CanServeShares(c.New.Spec.Shares) {
+			if !m.CanServeShares(c.New.Spec.AttachedShares()) {
 				w.FailRun(hasShares, "index %d: %s (spec %d) is placed on %s, which cannot share %s with it (virtiofsd %t, its QEMU %t, folders %v)",
-					n.Index, c.Name, c.New.SpecGeneration, m.Name, c.New.Spec.Shares[0].Source, m.HasVirtiofsd(), m.QemuShares(), m.AllowedPaths())
+					n.Index, c.Name, c.New.SpecGeneration, m.Name, c.New.Spec.AttachedShares()[0].Source, m.HasVirtiofsd(), m.QemuShares(), m.AllowedPaths())
 			}
 		}
 	}

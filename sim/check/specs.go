@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -15,7 +16,7 @@ import (
 //   - The recorded build and the running build of a generation are Nix's output for that spec.
 //   - A VM is stopped for a newer spec only on request, and after the build.
 type specsChecker struct {
-	byGeneration map[specOf]*logv1.VMSpec
+	byGeneration map[specOf]*blixardv1.VMSpec
 	newest       map[string]uint32 // spec generation, by uid
 	// restart is the newest generation, by uid, for which a restart was asked.
 	restart map[string]uint32
@@ -34,7 +35,7 @@ func (ck *specsChecker) subscribe(w *env) {
 }
 
 func newSpecsChecker() specsChecker {
-	return specsChecker{map[specOf]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
+	return specsChecker{map[specOf]*blixardv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
 }
 
 func (ck *specsChecker) onEntry(w *env, n *newest.State) {
@@ -66,10 +67,10 @@ func (ck *specsChecker) forgetVM(uid string) {
 }
 
 func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
-	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if d.Source != nil && d.SizeMib < client.ImageMiB && d != bootspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
+	for _, d := range vm.Spec.GetBoot().GetDisks() {
+		if d.Source != nil && d.SizeMiB() < client.ImageMiB && d != bootspec.RootOf(vm.Spec.GetBoot()) { // the root of a container is not a disk image
 			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d",
-				n.Index, d.Name, vm.Name, d.SizeMib, client.ImageMiB)
+				n.Index, d.Name, vm.Name, d.SizeMiB(), client.ImageMiB)
 		}
 	}
 	at := specOf{vm.Uid, vm.SpecGeneration}
@@ -92,10 +93,10 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 
 // sameSpec compares specs without Prebuild, which changes without a new generation, and
 // without disks and their volumes: a rollback keeps those that were added.
-func sameSpec(a, b *logv1.VMSpec) bool {
-	if a.GetImage() != nil && b.GetImage() != nil {
+func sameSpec(a, b *blixardv1.VMSpec) bool {
+	if a.GetBoot() != nil && b.GetBoot() != nil {
 		a, b = logv1.Clone(a), logv1.Clone(b)
-		a.GetImage().Disks, b.GetImage().Disks = nil, nil
+		a.GetBoot().Disks, b.GetBoot().Disks = nil, nil
 	}
 	a, b = vmspec.WithoutOwnMounts(a), vmspec.WithoutOwnMounts(b)
 	if a.GetPrebuild() != b.GetPrebuild() {

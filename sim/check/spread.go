@@ -63,7 +63,7 @@ func runsAnywhere(vm *logv1.VM) bool {
 		return false
 	}
 	if n := s.GetNixos(); n != nil {
-		return vm.Placement.DiskMib == 0 && len(n.Volumes)+len(n.Shares)+len(n.Networks)+len(s.Shares)+len(s.Volumes) == 0
+		return vm.Placement.DiskMib == 0 && len(n.Disks)+len(s.NixosInterfaces())+len(s.Shares)+len(s.Volumes) == 0
 	}
 	return s.GetProcess() != nil
 }

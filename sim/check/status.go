@@ -45,7 +45,7 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 		return ""
 	}
 	want := map[logv1.LeaseClass]uint32{
-		logv1.LeaseClass_LEASE_CLASS_SHORT: cmp.Or(vm.Spec.LeaseMs, v.Settings().LeaseMs), logv1.LeaseClass_LEASE_CLASS_LONG: v.Settings().LongLeaseMs,
+		logv1.LeaseClass_LEASE_CLASS_SHORT: cmp.Or(vm.Spec.LeaseMs(), v.Settings().LeaseMs), logv1.LeaseClass_LEASE_CLASS_LONG: v.Settings().LongLeaseMs,
 	}[p.Lease]
 	if p.Lease != d.Lease.Class || p.LeaseMs != want || d.Lease.Ms != want || p.Lease != w.leaseClassFor(vm, m) {
 		return fmt.Sprintf("runs under the lease %+v, and the placement is %v", d.Lease, p)
@@ -75,7 +75,7 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 	switch {
 	case hosts < 2:
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case staysOnHost(vm) || vm.Spec.GetImage() == nil && !m.HoldsForks():
+	case staysOnHost(vm) || vm.Spec.GetBoot() == nil && !m.HoldsForks():
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	case len(vm.Volumes)+len(vm.Disks) > 0: // data of an earlier spec may keep the VM on its host
 		return max(vm.Placement.Lease, logv1.LeaseClass_LEASE_CLASS_LONG)

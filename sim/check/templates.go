@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -28,16 +29,16 @@ func (ck *templateChecker) subscribe(w *env) {
 		if has, needs := describeMachine(e.Template.Origin), describeMachine(a); has != needs {
 			w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
 		}
-		if s := a.Spec; s.Template == logv1.TemplateUse_TEMPLATE_USE_OFF || len(s.Shares)+len(s.Devices) > 0 || s.GetImage().GetProgram() == nil {
+		if s := a.Spec; s.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || len(s.AttachedShares())+len(s.Devices) > 0 || s.GetBoot().GetProgram() == nil {
 			w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
 		}
 	})
 }
 
 func describeMachine(a *logv1.Assignment) string {
-	s, i := a.Spec, a.Spec.GetImage()
+	s, i := a.Spec, a.Spec.GetBoot()
 	return fmt.Sprintf("kernel %.8s, initrd %.8s, arguments %q, %d vCPUs, %d MiB, %d disks and %d interfaces",
-		i.GetKernel().GetDigest(), i.GetInitrd().GetDigest(), i.GetCmdline(), s.Vcpus, s.MemoryMib, len(i.GetDisks())+len(s.Volumes), len(a.Interfaces))
+		i.GetKernel().GetDigest(), i.GetInitrd().GetDigest(), i.GetCmdline(), s.Vcpus, s.MemoryMiB(), len(i.GetDisks())+len(s.Volumes), len(a.Interfaces))
 }
 
 // templateMismatch describes a wrong status or a missing identity after a start from a template, or returns "".

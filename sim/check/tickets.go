@@ -50,7 +50,7 @@ func (w *env) requestTickets(leader *world.Machine) {
 	state.VMs("", func(vm *logv1.VM) bool {
 		migration := access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
-			access.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
+			access.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetBoot().GetKernel().GetDigest()},
 			access.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
 			access.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
 			access.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},

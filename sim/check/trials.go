@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/refusals"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
@@ -65,7 +66,7 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 			&logv1.MigrateVMOp{Name: name, Offline: toss(), To: chance.Pick(r, "", node)}, &logv1.CancelMigrationOp{Name: name},
 			&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration}, &logv1.CreateSnapshotOp{Name: "trial", Vm: name},
 			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}, &logv1.RollbackVMOp{Name: name},
-			&logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"memory_mib"}, Spec: &logv1.VMSpec{MemoryMib: 100 << r.IntN(10)}})
+			&logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"memory_bytes"}, Spec: &blixardv1.VMSpec{MemoryBytes: (100 << r.IntN(10)) * blixardv1.MiB}})
 		if len(vm.Disks) > 0 {
 			ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{chance.Pick(r, vm.Disks...).Name}})
 		}
@@ -115,7 +116,7 @@ func tryCommandAs(w *env, fork *cluster.State, op proto.Message, user *logv1.Use
 	cmd := nextCommand(w, fork, op)
 	cmd.Principal, cmd.Credential = user.Name, &logv1.Credential{Key: user.Key}
 	var withRole newest.Records
-	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().GetNetworks()) > 0 { // the role limits the ports
+	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().NetworkInterfaces()) > 0 { // the role limits the ports
 		withRole = newest.RecordsOf(fork)
 	}
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/newest"
 )
@@ -23,18 +24,18 @@ func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
 	if f := pickRecord(r, slices.Values(s.FloatingAddresses())); f != nil {
 		ops, addresses = append(ops, &logv1.DeleteFloatingAddressOp{Address: f.Address}), append(addresses, f.Address)
 	}
-	vm := pickVM(r, s, func(vm *logv1.VM) bool { return len(vm.Spec.Networks) > 0 })
+	vm := pickVM(r, s, func(vm *logv1.VM) bool { return len(vm.Spec.NetworkInterfaces()) > 0 })
 	for _, f := range publishedBy(vm) {
 		numbers = append(numbers, f.HostPort, f.HostPort+1)
 	}
-	f := &logv1.PortForward{HostPort: chance.Pick(r, numbers...), GuestPort: 80, Count: chance.Pick[uint32](r, 0, 0, 2, 1001),
-		Protocol: chance.Pick(r, 0, logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP), Address: chance.Pick(r, addresses...)}
+	f := &blixardv1.PortForward{HostPort: chance.Pick(r, numbers...), GuestPort: 80, Count: chance.Pick[uint32](r, 0, 0, 2, 1001),
+		Protocol: chance.Pick(r, 0, blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP), Address: chance.Pick(r, addresses...)}
 	ports, routes := []*logv1.PortRange{{Port: f.HostPort, Count: f.Count % 1000, Protocol: f.Protocol}}, pickRecord(r, s.Nodes).Host.GetNetwork().GetRoutes()
 	ops = append(ops, &logv1.AllowHostPortsOp{Name: network, Ports: ports, Remove: r.IntN(3) == 0},
 		&logv1.CreateNetworkOp{Name: "trial", Spec: &logv1.NetworkSpec{HostPorts: ports, Cidr: chance.Pick(r, append([]string{""}, routes...)...)}})
 	if vm != nil {
 		spec := logv1.Clone(vm.WrittenSpec)
-		spec.Networks = []*logv1.Interface{{Network: network, Ports: []*logv1.PortForward{f}}}
+		spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(network), Ports: []*blixardv1.PortForward{f}}}
 		if other := pickVM(r, s, func(o *logv1.VM) bool { return o.Spec.Service != "" }); r.IntN(2) == 0 {
 			spec.Service = other.GetSpec().GetService()
 		}
@@ -59,8 +60,8 @@ func tryLateStart(w *env, r *rand.Rand, s *cluster.State) bool {
 	return true
 }
 
-func publishedBy(vm *logv1.VM) (list []*logv1.PortForward) {
-	for _, w := range vm.GetSpec().GetNetworks() {
+func publishedBy(vm *logv1.VM) (list []*blixardv1.PortForward) {
+	for _, w := range vm.GetSpec().NetworkInterfaces() {
 		list = append(list, w.Ports...)
 	}
 	return list

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
@@ -102,13 +103,13 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		return
 	}
 	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
-	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
+	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
 	ck.replaceSpec(was, restored)
 	change.CheckKeptWritableLayers(ck.history[was.Uid])
 }
 
 // withCopies returns a spec with a number of copies, unless it has one.
-func withCopies(spec *logv1.VMSpec, copies uint32) *logv1.VMSpec {
+func withCopies(spec *blixardv1.VMSpec, copies uint32) *blixardv1.VMSpec {
 	spec = logv1.Clone(spec)
 	spec.Copies = cmp.Or(spec.Copies, copies)
 	return spec
@@ -130,7 +131,7 @@ func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 
 // hasUpdate reports whether an update has changed the fields that it names, and no others. Messages
 // and maps that it changes in part are not compared.
-func hasUpdate(before, after *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
+func hasUpdate(before, after *blixardv1.VMSpec, op *logv1.UpdateVMOp) bool {
 	if !op.Merge {
 		return logv1.Equal(after, op.Spec)
 	}

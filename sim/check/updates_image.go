@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -19,11 +20,11 @@ const (
 	keepsVolume = "each VOLUME path has a volume"
 )
 
-func imageOf(s *logv1.VMSpec) string { return bootspec.RootOf(s.GetImage()).GetSource().GetDigest() }
-func layerOf(s *logv1.VMSpec) uint64 { return s.GetImage().GetProgram().GetWritableLayer() }
+func imageOf(s *blixardv1.VMSpec) string { return bootspec.RootOf(s.GetBoot()).GetSource().GetDigest() }
+func layerOf(s *blixardv1.VMSpec) uint64 { return s.GetBoot().GetProgram().GetWritableLayer() }
 
-func hasLayer(s *logv1.VMSpec, n uint64) bool {
-	return layerOf(s) == n || slices.Contains(s.GetImage().GetProgram().GetKeptWritableLayers(), n)
+func hasLayer(s *blixardv1.VMSpec, n uint64) bool {
+	return layerOf(s) == n || slices.Contains(s.GetBoot().GetProgram().GetKeptWritableLayers(), n)
 }
 
 // imageChange is an accepted update or rollback.
@@ -35,7 +36,7 @@ type imageChange struct {
 
 // CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
-	was, is, image := c.Old.WrittenSpec.GetContainer(), c.New.WrittenSpec.GetContainer(), imageOf(c.New.Spec)
+	was, is, image := c.Old.WrittenSpec.GetImage(), c.New.WrittenSpec.GetImage(), imageOf(c.New.Spec)
 	if was == nil || is == nil {
 		return
 	}
@@ -50,7 +51,7 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "the new image has an old writable layer")
 	}
 	for _, m := range record.ImageMounts(c.Old) {
-		isKept := slices.ContainsFunc(c.New.Spec.Volumes, func(o *logv1.VolumeMount) bool {
+		isKept := slices.ContainsFunc(c.New.Spec.Volumes, func(o *blixardv1.VolumeMount) bool {
 			return o.Volume == m.Volume && (o.MountPoint == m.MountPoint || !record.IsImageVolume(c.New, o.Volume))
 		})
 		c.Require(isKept || slices.Contains(op.DetachPaths, m.MountPoint), keepsVolume, "the VM loses its volume at "+m.MountPoint)
@@ -58,12 +59,12 @@ func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) [
 }
 
 // CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
-func (c imageChange) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
-	if c.New.WrittenSpec.GetContainer() == nil || c.Old.Spec.GetImage().GetProgram() == nil || earlier.GetImage().GetProgram() == nil {
+func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec {
+	if c.New.WrittenSpec.GetImage() == nil || c.Old.Spec.GetBoot().GetProgram() == nil || earlier.GetBoot().GetProgram() == nil {
 		return earlier
 	}
 	earlier = logv1.Clone(earlier)
-	had, has := earlier.GetImage().Program, c.New.Spec.GetImage().Program
+	had, has := earlier.GetBoot().Program, c.New.Spec.GetBoot().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
 	c.Require(hasLayer(c.Old.Spec, had.WritableLayer) == (has.WritableLayer == had.WritableLayer), keepsLayer, "the rollback has the wrong writable layer")
 	had.WritableLayer, had.KeptWritableLayers = has.WritableLayer, has.KeptWritableLayers
@@ -72,7 +73,7 @@ func (c imageChange) CheckRollback(earlier *logv1.VMSpec) *logv1.VMSpec {
 
 // CheckKeptWritableLayers checks the writable layers of the generations that a later rollback can reach.
 func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
-	if c.Old.WrittenSpec.GetContainer() == nil || c.New.WrittenSpec.GetContainer() == nil {
+	if c.Old.WrittenSpec.GetImage() == nil || c.New.WrittenSpec.GetImage() == nil {
 		return
 	}
 	old, next, st := c.Old.Spec, c.New.Spec, c.Old.GetStatus()

@@ -6,7 +6,9 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -251,7 +253,7 @@ func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *log
 		}
 		for _, h := range c.Old.Volumes {
 			temporary := c.Old.Spec.DeleteAfterEnd && strings.HasPrefix(h.Uid, c.Old.Uid+".")
-			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Volume == h.Volume })
+			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Volume == h.Volume })
 			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) && !(isOwn && c.Old.KeepDisks) {
 				ck.deleted[h.Uid] = true
 			}
@@ -352,7 +354,7 @@ func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Comma
 }
 
 // hasLocalData reports whether a simulated VM keeps data on its host.
-func hasLocalData(s *logv1.VMSpec) bool {
+func hasLocalData(s *blixardv1.VMSpec) bool {
 	return len(s.GetVolumes()) > 0 || world.HasWritableDisks(s) || s.GetProcess() != nil || s.GetFlake() != nil
 }
 
@@ -439,9 +441,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 }
 
 func staysOnHost(vm *logv1.VM) bool {
-	if how := vm.GetSpec().GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
-		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if how := vm.GetSpec().GetOnHostLoss(); how != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
+		return how == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
-	writes := func(s *logv1.Share) bool { return !s.ReadOnly }
-	return hasLocalData(vm.GetSpec()) && len(vm.GetCopyNodes()) == 0 || slices.ContainsFunc(vm.GetSpec().GetShares(), writes)
+	writes := func(s *blixardv1.Share) bool { return !s.ReadOnly }
+	return hasLocalData(vm.GetSpec()) && len(vm.GetCopyNodes()) == 0 || slices.ContainsFunc(vm.GetSpec().AttachedShares(), writes)
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -19,7 +20,7 @@ func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {
 		{temporary: true, gone: true, wanted: true},
 		{temporary: true},
 	} {
-		vm := &logv1.VM{Uid: "1-5", Spec: &logv1.VMSpec{DeleteAfterEnd: c.temporary}, Volumes: []*logv1.VolumeHold{{Uid: "1-5.0", ReadOnly: c.reads}}}
+		vm := &logv1.VM{Uid: "1-5", Spec: &blixardv1.VMSpec{DeleteAfterEnd: c.temporary}, Volumes: []*logv1.VolumeHold{{Uid: "1-5.0", ReadOnly: c.reads}}}
 		ck, n := newVolumesChecker(), &newest.State{ChangedVMs: []newest.VMChange{{Name: "a", Old: vm, New: vm}}}
 		if c.gone {
 			n.ChangedVMs[0].New = nil

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -25,7 +26,7 @@ func (ck *writableLayersChecker) subscribe(w *env) {
 func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
 		vm := c.New
-		if vm.GetWrittenSpec().GetContainer() == nil {
+		if vm.GetWrittenSpec().GetImage() == nil {
 			continue
 		}
 		w.checks["writable-layers"]++
@@ -35,8 +36,8 @@ func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
 		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 			continue
 		}
-		for _, path := range w.images.images[bootspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
-			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
+		for _, path := range w.images.images[bootspec.RootOf(vm.Spec.GetBoot()).Source.Digest].GetContainer().GetVolumes() {
+			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }) {
 				w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", n.Index, vm.Name, path)
 			}
 		}
@@ -44,14 +45,14 @@ func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
 }
 
 // reservedDisk returns the MiB that the disks of a VM with a container image reserve; 0 for other VMs.
-func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
-	for _, d := range spec.GetImage().GetDisks() {
+func reservedDisk(spec *blixardv1.VMSpec, settings *logv1.Settings) (mib uint64) {
+	for _, d := range spec.GetBoot().GetDisks() {
 		switch {
-		case spec.GetImage().Program == nil, isInVolume(spec, d):
+		case spec.GetBoot().Program == nil, isInVolume(spec, d):
 		case d.Name == bootspec.WritableLayerDisk:
-			mib += d.SizeMib * 1000 / uint64(settings.DiskOvercommitMilli)
+			mib += d.SizeMiB() * 1000 / uint64(settings.DiskOvercommitMilli)
 		default:
-			mib += d.SizeMib
+			mib += d.SizeMiB()
 		}
 	}
 	return mib

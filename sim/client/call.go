@@ -2,6 +2,7 @@ package client
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -10,7 +11,7 @@ type Call struct {
 	Client int
 	Verb   Verb
 	Name   string
-	Spec   *logv1.VMSpec
+	Spec   *blixardv1.VMSpec
 	// Command is the operation of an explorer; Name is its field.
 	Command *logv1.Command
 }

@@ -65,8 +65,8 @@ const (
 
 // beginOp starts an operation. If done is set, it is called when the operation ends.
 func (c *client) beginOp(op *Operation, done func(*Operation)) {
-	c.pool.LongestOwnLeaseMs = max(c.pool.LongestOwnLeaseMs, op.Spec.GetLeaseMs(), // a transcript has the commands of explorers, but no draws
-		op.Command.GetCreateVm().GetSpec().GetLeaseMs(), op.Command.GetUpdateVm().GetSpec().GetLeaseMs())
+	c.pool.LongestOwnLeaseMs = max(c.pool.LongestOwnLeaseMs, op.Spec.LeaseMs(), // a transcript has the commands of explorers, but no draws
+		op.Command.GetCreateVm().GetSpec().LeaseMs(), op.Command.GetUpdateVm().GetSpec().LeaseMs())
 	op.Client, op.Call = c.index, c.w.Now
 	if op.Verb == RemoveLostNode || op.Verb == ConfirmOff {
 		if op.node = c.w.Newest.NodeByName(op.Name).GetId(); op.node == 0 && c.w.Backup != nil {

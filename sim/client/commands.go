@@ -96,7 +96,7 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 		cmd.Op, cmd.Credential, cmd.Principal = op.Command.Op, op.Command.Credential, op.Command.Principal
 	case Announce:
 		f := File(op.Name)
-		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.Size, NodeId: 1, DiskBytes: ImageMiB << 20}}
+		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}}
 	case CreateNetwork:
 		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{
 			Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16", Bridge: "br-lan"},

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
@@ -39,7 +40,7 @@ func (c *client) useContainers() {
 		cmd.Op = &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}}
 	case n < 16:
 		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-			Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &logv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))},
+			Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &blixardv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))},
 		}}
 	case n >= 49:
 		cmd.Op = &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{
@@ -48,7 +49,7 @@ func (c *client) useContainers() {
 	case n >= 40:
 		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
 			Name: name, Merge: true, Fields: []string{"container.reference"}, Restart: r.IntN(3) > 0, ResolveImage: r.IntN(2) == 0,
-			Spec:        &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag}}},
+			Spec:        &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: tag}}},
 			DetachPaths: chance.Pick(r, nil, nil, nil, []string{"/data", "/log"}),
 		}}
 	case n < 22:
@@ -60,13 +61,13 @@ func (c *client) useContainers() {
 }
 
 // imageFile returns the file of a version of the image.
-func imageFile(version int) *logv1.Artifact { return File(fmt.Sprint("image ", version)) }
+func imageFile(version int) *blixardv1.ImageRef { return File(fmt.Sprint("image ", version)) }
 
 // beginPull returns the first step of a pull, and notes the second one unless the pull fails.
 func (c *client) beginPull(tag string) *logv1.Command_Announce {
 	version := c.choice.IntN(6)
 	file := imageFile(version)
-	announce := &logv1.AnnounceOp{Digest: file.Digest, Size: file.Size, NodeId: 1}
+	announce := &logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1}
 	c.pulled = &logv1.AddContainerOp{Digest: file.Digest, Container: &logv1.ContainerConfig{References: []string{tag}, Command: []string{"/app"}}}
 	if version%3 == 2 {
 		c.pulled.Container.Volumes = []string{"/data", "/log"}
@@ -83,13 +84,13 @@ func (c *client) beginPull(tag string) *logv1.Command_Announce {
 }
 
 // drawContainer draws a spec with a container image. Some writable layers are larger than the disk of a host.
-func (c *client) drawContainer(tag string) *logv1.VMSpec {
+func (c *client) drawContainer(tag string) *blixardv1.VMSpec {
 	r := c.choice
 	disk := chance.Pick(r, c.w.Machines...).Capacity.GetDiskMib()
-	s := &logv1.VMSpec{
-		Source:    &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag, SizeMib: chance.Pick(r, 0, 256, 3*disk, 8*disk)}},
-		MemoryMib: 256, StopGraceMs: 2000, DeleteAfterEnd: r.IntN(4) == 0,
-		OnHostLoss: chance.Pick(r, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
+	s := &blixardv1.VMSpec{
+		Source:      &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: tag, SizeBytes: chance.Pick(r, 0, 256, 3*disk, 8*disk) * blixardv1.MiB}},
+		MemoryBytes: 256 * blixardv1.MiB, StopGrace: blixardv1.Milliseconds(2000), DeleteAfterEnd: r.IntN(4) == 0,
+		OnHostLoss: chance.Pick(r, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
 	}
 	if c.workload.Copies > 0 {
 		s.Copies = c.drawCopies()
@@ -100,9 +101,9 @@ func (c *client) drawContainer(tag string) *logv1.VMSpec {
 	return s
 }
 
-func drawCommandCheck(r *rand.Rand) *logv1.Health {
+func drawCommandCheck(r *rand.Rand) *blixardv1.Health {
 	h := vmspec.CommandCheck("/check")
-	h.IntervalMs, h.TimeoutMs, h.UnhealthyThreshold = uint32(chance.Uniform(r, 1000, 5000)), uint32(chance.Uniform(r, 100, 2000)), uint32(r.IntN(3))
-	h.StartPeriodMs, h.StartIntervalMs = chance.Pick[uint32](r, 0, 4000), chance.Pick[uint32](r, 0, 1000)
+	h.Interval, h.Timeout, h.UnhealthyThreshold = blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))), blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 2000))), uint32(r.IntN(3))
+	h.StartPeriod, h.StartInterval = blixardv1.Milliseconds(chance.Pick[uint32](r, 0, 4000)), blixardv1.Milliseconds(chance.Pick[uint32](r, 0, 1000))
 	return h
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -41,7 +42,7 @@ func (c *client) useCopies() {
 		op = &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
 	case n < 15:
 		op = &logv1.UpdateVMOp{
-			Name: name, Merge: true, Fields: []string{"copies"}, Spec: &logv1.VMSpec{Copies: c.drawCopies()}, Restart: r.IntN(2) == 0,
+			Name: name, Merge: true, Fields: []string{"copies"}, Spec: &blixardv1.VMSpec{Copies: c.drawCopies()}, Restart: r.IntN(2) == 0,
 		}
 	case n < 16, n > 36 && vmspec.NixBuilt(vm.Spec):
 		spec := c.drawCopiedSpec(vm.Spec)
@@ -62,7 +63,7 @@ func (c *client) useCopies() {
 	default:
 		names := missingDisks(vm)
 		for _, m := range vm.Spec.Volumes {
-			if m.Own && c.w.Newest.Volumes[m.Volume].GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && n < 34 {
+			if vmspec.IsOwnMount(m) && c.w.Newest.Volumes[m.Volume].GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && n < 34 {
 				names = append(names, m.Disk)
 			}
 		}
@@ -113,48 +114,48 @@ func (c *client) drawVolumeOp() proto.Message {
 }
 
 // copiedKinds has a spec of each kind of VM. nil is an image.
-var copiedKinds = []*logv1.VMSpec{
-	nil, nil, nil, nil, {Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}, {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{}}},
+var copiedKinds = []*blixardv1.VMSpec{
+	nil, nil, nil, nil, {Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}, {Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}},
 }
 
 // drawCopiedSpec draws a spec of the same kind as like. An image has own disks, a volume, or both.
-func (c *client) drawCopiedSpec(like *logv1.VMSpec) *logv1.VMSpec {
+func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 	r := c.choice
-	image := &logv1.Image{Kernel: File(FileName(0))}
-	s := &logv1.VMSpec{
-		Source: &logv1.VMSpec_Image{Image: image}, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, MemoryMib: 256, StopGraceMs: 2000, Copies: c.drawCopies(),
+	image := &blixardv1.BootImage{Kernel: File(FileName(0))}
+	s := &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Boot{Boot: image}, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, MemoryBytes: 256 * blixardv1.MiB, StopGrace: blixardv1.Milliseconds(2000), Copies: c.drawCopies(),
 	}
 	if r.IntN(4) == 0 {
-		s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	if vmspec.NixBuilt(like) {
 		drawCopiedNix(r, s, like.GetFlake() != nil)
 		return s
 	}
 	if r.IntN(3) == 0 {
-		s.Volumes = []*logv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
+		s.Volumes = []*blixardv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
 	}
 	for _, vm := range world.SortedValues(c.w.Newest.VMs) {
 		if list := vm.WrittenSpec.GetVolumes(); vm.Deallocated && strings.HasPrefix(vm.Name, copiedPrefix) && len(list) > 0 && r.IntN(4) > 0 {
-			s.Volumes = []*logv1.VolumeMount{{Volume: list[0].Volume, ReadOnly: r.IntN(3) == 0}}
+			s.Volumes = []*blixardv1.VolumeMount{{Volume: list[0].Volume, ReadOnly: r.IntN(3) == 0}}
 		}
 	}
 	if len(s.Volumes) == 0 || r.IntN(2) == 0 {
-		image.Disks = []*logv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeMib: 64}}[:chance.Pick(r, 1, 1, 2)]
+		image.Disks = []*blixardv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeBytes: 64 * blixardv1.MiB}}[:chance.Pick(r, 1, 1, 2)]
 	}
 	return s
 }
 
 // drawCopiedNix makes s a NixOS VM or a flake with one or two volumes, so that updates add and drop one.
-func drawCopiedNix(r *rand.Rand, s *logv1.VMSpec, isFlake bool) {
+func drawCopiedNix(r *rand.Rand, s *blixardv1.VMSpec, isFlake bool) {
 	version := r.IntN(3)
-	nixos := &logv1.Nixos{Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}}}
-	config := &logv1.MicrovmConfig{Hypervisor: s.Hypervisor, Vcpus: 1, MemoryMib: s.MemoryMib}
+	nixos := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}}}
+	config := &blixardv1.MicrovmConfig{Hypervisor: s.Hypervisor, Vcpus: 1, MemoryBytes: s.MemoryBytes}
 	for _, image := range []string{"a.img", "b.img"}[:1+r.IntN(2)] {
-		nixos.Volumes = append(nixos.Volumes, &logv1.Volume{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: image, SizeMib: 64}}})
-		config.Volumes, config.DiskMib = append(config.Volumes, &logv1.MicrovmVolume{Image: image, SizeMib: 64}), config.DiskMib+64
+		nixos.Disks = append(nixos.Disks, &blixardv1.NixosDisk{Path: image, SizeBytes: 64 * blixardv1.MiB})
+		config.Volumes, config.DiskBytes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 64 * blixardv1.MiB}), (config.DiskMiB()+64)*blixardv1.MiB
 	}
-	if s.Source = (&logv1.VMSpec_Nixos{Nixos: nixos}); isFlake {
-		s.Source = &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}
+	if s.Source = (&blixardv1.VMSpec_Nixos{Nixos: nixos}); isFlake {
+		s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}
 	}
 }

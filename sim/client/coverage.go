@@ -62,7 +62,6 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"google.protobuf.Timestamp":                     "as Failure.time",
 	"blixard.log.v1.HostFacts.isolation":            "Apply only stores it",
 	"blixard.log.v1.Isolation":                      "as HostFacts.isolation",
-	"blixard.log.v1.VolumeMount.own":                "the state fills it in, and refuses it in a request",
 	"blixard.log.v1.VolumeReport.arriving":          "a log has it only for what is left of a failed move on a host that the state has no copy on",
 }
 

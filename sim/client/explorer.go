@@ -8,10 +8,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/lan"
@@ -65,9 +67,9 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.NetworkSpec.gateway":             {"10.7.0.2", "10.8.0.9"},
 	"blixard.log.v1.NetworkSpec.bridge":              {"br0", "br1"},
 	"blixard.log.v1.NetworkSpec.dns":                 {"10.0.0.1", "9.9.9.9"},
-	"blixard.log.v1.Interface.address":               {"10.0.0.77", "10.0.0.78"},
-	"blixard.log.v1.PortForward.address":             {"127.0.0.1", "192.168.7.1", "192.168.7.210", "0.0.0.0", "::", "10.0.0.1"},
-	"blixard.log.v1.Interface.network":               {"dmz", "dmz-1", vmspec.DefaultNetwork},
+	"blixard.v1.Interface.address":                   {"10.0.0.77", "10.0.0.78"},
+	"blixard.v1.PortForward.address":                 {"127.0.0.1", "192.168.7.1", "192.168.7.210", "0.0.0.0", "::", "10.0.0.1"},
+	"blixard.v1.Interface.network":                   {"dmz", "dmz-1", vmspec.DefaultNetwork},
 	"blixard.log.v1.AllowHostPortsOp.name":           {"dmz", "dmz-1", vmspec.DefaultNetwork},
 	"address":                                        {"127.0.0.1", "10.0.0.1"},
 	"blixard.log.v1.AddFloatingAddressOp.address":    {"192.168.7.210", "192.168.7.210", "192.168.7.211", lan.PrinterAddress, "192.168.7.1"},
@@ -78,18 +80,19 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"host_paths":                                     {"/srv/0", "/srv/1"},
 	"host_volumes":                                   {"/srv/0/c.img"},
 	"other_storage":                                  {"/srv/0"},
-	"blixard.log.v1.MicrovmVolume.image":             {"a.img", "b.img"},
+	"blixard.v1.MicrovmVolume.image":                 {"a.img", "b.img"},
 	"cidr6":                                          {"fd00:7::/64"},
 	"pci_devices":                                    {"0000:01:00.0"},
 	"directory":                                      {"/var/lib/microvms/old"},
 	"mac":                                            {"02:00:00:00:00:0a", "02:00:00:00:00:0b"},
-	"blixard.log.v1.HTTPProbe.host":                  {"10.0.0.1"},
-	"blixard.log.v1.HTTPProbe.path":                  {"/health"},
+	"blixard.v1.HTTPProbe.host":                      {"10.0.0.1"},
+	"blixard.v1.HTTPProbe.path":                      {"/health"},
 	"source":                                         {"/srv/0", "/srv/1"},
+	"blixard.v1.NixosDisk.mount_point":               {"/", "/", "/mnt/a", "/mnt/b"},
 	"mount_point":                                    {"/mnt/a", "/mnt/b"},
-	"blixard.log.v1.DataVolume.path":                 {"a.img", "b.img", "/srv/0/c.img"},
-	"blixard.log.v1.Flake.ref":                       {"github:me/infra", "github:me/other"},
-	"blixard.log.v1.UpdateVMOp.fields":               {"vcpus", "memory_mib", "require.rack", "restart", "health.interval_ms"},
+	"blixard.v1.NixosDisk.path":                      {"a.img", "b.img", "/srv/0/c.img"},
+	"blixard.v1.Flake.ref":                           {"github:me/infra", "github:me/other"},
+	"blixard.log.v1.UpdateVMOp.fields":               {"vcpus", "memory_bytes", "require.rack", "restart_policy", "health.interval"},
 	"blixard.log.v1.AnnounceOp.digest":               {File(FileName(0)).Digest, File(containerFile).Digest},
 	"blixard.log.v1.AddContainerOp.digest":           {File(containerFile).Digest},
 	"blixard.log.v1.DeleteImageOp.name":              {"web:1", "db:latest", "sha256:" + File(containerFile).Digest},
@@ -98,21 +101,21 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"manifest_digest":                                {File("manifest").Digest},
 	"agent":                                          {File("agent").Digest},
 	"extra_hosts":                                    {"db:10.0.0.5"},
-	"blixard.log.v1.GuestOptions.dns":                {"9.9.9.9"},
+	"blixard.v1.GuestOptions.dns":                    {"9.9.9.9"},
 	"cap_drop":                                       {"ALL", "NET_RAW"},
 	"cap_add":                                        {"SYS_ADMIN"},
 	"tmpfs":                                          {"/run", "/data:size=1m"},
 	"ulimits":                                        {"nofile=64:128"},
 	"sysctls":                                        {"vm.swappiness=1"},
-	"blixard.log.v1.ContainerImage.volumes":          {"/mnt/a", "/cache"},
-	"blixard.log.v1.SecretMount.mode":                {"0400"},
+	"blixard.v1.ContainerImage.volumes":              {"/mnt/a", "/cache"},
+	"blixard.v1.SecretMount.mode":                    {"0400"},
 	"service":                                        {"shop/web", "db"},
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 
 // numbers is the vocabulary of numeric fields.
 var numbers = map[protoreflect.FullName][]int64{
-	"blixard.log.v1.HTTPProbe.status":         {200, 204},
+	"blixard.v1.HTTPProbe.status":             {200, 204},
 	"blixard.log.v1.PowerOp.stop_grace_ms":    {0, 500, 30_000},
 	"blixard.log.v1.DeleteVMOp.stop_grace_ms": {0, 500, 30_000},
 	"port":                           {80, 81},
@@ -123,7 +126,7 @@ var numbers = map[protoreflect.FullName][]int64{
 	"bytes_per_second":               {1 << 20, 1 << 24},
 	"burst_bytes":                    {1 << 20, 1 << 24},
 	"ops_per_second":                 {100, 1000},
-	"blixard.log.v1.AnnounceOp.size": {int64(File(containerFile).Size)},
+	"blixard.log.v1.AnnounceOp.size": {int64(File(containerFile).SizeBytes)},
 }
 
 // containerFile is the root file system of a container image. Explorers announce it, and give it
@@ -267,20 +270,22 @@ func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 
 func (d fieldDrawer) fillField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	switch {
-	case f.FullName() == "blixard.log.v1.VMSpec.require":
+	case f.FullName() == "blixard.v1.VMSpec.require":
 		label := chance.Pick(d.Rand, [2]string{"rack", "a"}, [2]string{"rack", "b"}, [2]string{"name", chance.Pick(d.Rand, d.w.Machines...).Name})
 		m.Mutable(f).Map().Set(protoreflect.ValueOfString(label[0]).MapKey(), protoreflect.ValueOfString(label[1]))
 	case f.FullName() == "blixard.log.v1.ContainerConfig.health":
 		m.Set(f, protoreflect.ValueOfMessage(vmspec.CommandCheck("/check").ProtoReflect()))
+	case isDuration(f):
+		m.Set(f, protoreflect.ValueOfMessage((&durationpb.Duration{Seconds: int64(1 + d.IntN(60))}).ProtoReflect()))
 	case f.IsMap(), f.IsList():
 		for range chance.Pick(d.Rand, 1, 1, 2, 3) {
 			d.addElement(m, f)
 		}
 	case f.Message() != nil:
 		switch x := m.Mutable(f).Message().Interface().(type) {
-		case *logv1.VMSpec:
+		case *blixardv1.VMSpec:
 			proto.Merge(x, d.drawVMSpec(nameOf(m)))
-		case *logv1.Artifact:
+		case *blixardv1.ImageRef:
 			proto.Merge(x, File(FileName(d.IntN(max(d.c.workload.Files, 1)))))
 		default:
 			d.fillMessage(x.ProtoReflect())
@@ -310,48 +315,51 @@ func nameOf(m protoreflect.Message) string {
 }
 
 // drawVMSpec draws a spec for a VM of that name.
-func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
-	s := DrawSpec(d.Rand, d.c.index, name, d.w.Settings.GetLeaseMs(), d.c.workload)
-	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, s.LeaseMs)
+func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
+	s := DrawSpec(d.Rand, name, d.w.Settings.GetLeaseMs(), d.c.workload)
+	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, s.LeaseMs())
 	for i, j := range d.Perm(len(explored["volume"]))[:len(s.Volumes)] {
 		s.Volumes[i].Volume = explored["volume"][j]
 	}
-	if n := len(s.Networks); n > 0 && s.Networks[n-1].GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
+	if n := len(s.NetworkInterfaces()); n > 0 && s.NetworkInterfaces()[n-1].GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
 		d.contendForPorts(s)
 	}
-	if len(s.Networks) > 0 && s.Networks[0].GetNetwork() == NetworkName && d.IntN(2) == 0 {
-		s.Networks[0].Address = chance.Pick(d.Rand, vocabulary["blixard.log.v1.Interface.address"]...)
+	if len(s.NetworkInterfaces()) > 0 && s.NetworkInterfaces()[0].GetNetwork() == NetworkName && d.IntN(2) == 0 {
+		s.NetworkInterfaces()[0].Address = chance.Pick(d.Rand, vocabulary["blixard.v1.Interface.address"]...)
 	}
 	if n := s.GetNixos(); n != nil && name == "web-2" {
-		flake := &logv1.Flake{Attribute: chance.Pick(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
+		flake := &blixardv1.Flake{Attribute: chance.Pick(d.Rand, "", "web"), From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}
 		if d.c.workload.Files > 0 && d.IntN(2) == 0 {
-			flake.From = &logv1.Flake_Packed{Packed: File(FileName(0))}
+			flake.From = &blixardv1.Flake_Packed{Packed: File(FileName(0))}
 		}
 		if d.IntN(2) == 0 {
 			flake.StorePath = chance.Pick(d.Rand, vocabulary["store_path"]...)
-			flake.Config = &logv1.MicrovmConfig{Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib}
+			flake.Config = &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes}
 			d.varyField(flake.Config.ProtoReflect())
 			flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
-			if s.Vcpus, s.MemoryMib = 0, 0; vmspec.ValidateVM(name, &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: flake}}) != nil {
+			if s.Vcpus, s.MemoryBytes = 0, 0; vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}) != nil {
 				flake.Config = nil
 			}
 		}
-		s.Source, s.Hypervisor = &logv1.VMSpec_Flake{Flake: flake}, logv1.Hypervisor_HYPERVISOR_UNSPECIFIED
+		s.Source, s.Hypervisor = &blixardv1.VMSpec_Flake{Flake: flake}, blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
 	}
-	if s.GetImage() != nil && name == "web-15" {
+	if s.GetBoot() != nil && name == "web-15" {
 		s = d.drawContainerSpec(s)
 	}
-	if s.Restart == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+	if s.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		s.MaxRestarts = uint32(d.IntN(3))
 	}
 	if s.GetNixos() != nil && d.IntN(2) == 0 {
-		s.Hypervisor, s.MemoryMib = logv1.Hypervisor_HYPERVISOR_QEMU, 500
+		s.Hypervisor, s.MemoryBytes = blixardv1.Hypervisor_HYPERVISOR_QEMU, 500*blixardv1.MiB
 	}
 	if err := vmspec.ValidateVM(name, s); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
 	}
 	for s.GetProcess() == nil && d.IntN(3) == 0 {
 		s = d.addSecret(name, s)
+	}
+	for s.GetNixos() != nil && d.IntN(3) == 0 {
+		s = d.addNixosDevice(name, s)
 	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
 		next := logv1.Clone(s)
@@ -365,12 +373,12 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 }
 
 // addSecret returns a spec with a secret, if that is valid.
-func (d fieldDrawer) addSecret(name string, s *logv1.VMSpec) *logv1.VMSpec {
-	next, m := logv1.Clone(s), &logv1.SecretMount{}
-	if d.fillMessage(m.ProtoReflect()); s.GetContainer() == nil {
+func (d fieldDrawer) addSecret(name string, s *blixardv1.VMSpec) *blixardv1.VMSpec {
+	next, m := logv1.Clone(s), &blixardv1.SecretMount{}
+	if d.fillMessage(m.ProtoReflect()); s.GetImage() == nil {
 		m.Variable = ""
 	} else if m.Variable != "" {
-		m = &logv1.SecretMount{Secret: m.Secret, Variable: m.Variable}
+		m = &blixardv1.SecretMount{Secret: m.Secret, Variable: m.Variable}
 	}
 	if next.Secrets = append(next.Secrets, m); vmspec.ValidateVM(name, next) != nil {
 		return s
@@ -378,34 +386,56 @@ func (d fieldDrawer) addSecret(name string, s *logv1.VMSpec) *logv1.VMSpec {
 	return next
 }
 
+// addNixosDevice returns the spec of a NixOS system with another built-in interface or share, if that is valid.
+func (d fieldDrawer) addNixosDevice(name string, s *blixardv1.VMSpec) *blixardv1.VMSpec {
+	next := logv1.Clone(s)
+	switch d.IntN(3) {
+	case 0:
+		tap := &blixardv1.TapInterface{}
+		d.fillMessage(tap.ProtoReflect())
+		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_Tap{Tap: tap}})
+	case 1:
+		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}})
+	case 2:
+		share := &blixardv1.Share{}
+		d.fillMessage(share.ProtoReflect())
+		next.Shares = append(next.Shares, share)
+	}
+
+	if vmspec.ValidateVM(name, next) != nil {
+		return s
+	}
+	return next
+}
+
 // contendForPorts gives the last interface, which is routed, ports that other VMs and programs also want.
-func (d fieldDrawer) contendForPorts(s *logv1.VMSpec) {
-	for _, w := range s.Networks {
+func (d fieldDrawer) contendForPorts(s *blixardv1.VMSpec) {
+	for _, w := range s.NetworkInterfaces() {
 		w.Ports = nil
 	}
-	w := s.Networks[len(s.Networks)-1]
-	w.Ports = []*logv1.PortForward{{
+	w := s.NetworkInterfaces()[len(s.NetworkInterfaces())-1]
+	w.Ports = []*blixardv1.PortForward{{
 		HostPort: uint32(7999 + d.IntN(3)), GuestPort: 80, Count: uint32(d.IntN(3)), Address: chance.Pick(d.Rand, "", "", "::", "127.0.0.1"),
 	}}
 	if d.IntN(4) == 0 {
-		w.Network = chance.Pick(d.Rand, explored["network"]...)
+		w.Kind = blixardv1.OnNetwork(chance.Pick(d.Rand, explored["network"]...))
 	}
 }
 
 // drawContainerSpec makes s run a container image, given by reference or already resolved.
-func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
-	c := &logv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeMib: 1024}
-	s.Source = &logv1.VMSpec_Container{Container: c}
+func (d fieldDrawer) drawContainerSpec(s *blixardv1.VMSpec) *blixardv1.VMSpec {
+	c := &blixardv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeBytes: 1024 * blixardv1.MiB}
+	s.Source = &blixardv1.VMSpec_Image{Image: c}
 	if d.IntN(2) == 0 {
-		s.Health, c.Guest = drawCommandCheck(d.Rand), &logv1.GuestOptions{}
+		s.Health, c.Guest = drawCommandCheck(d.Rand), &blixardv1.GuestOptions{}
 		if d.fillMessage(c.Guest.ProtoReflect()); len(c.Guest.Tmpfs) > 1 { // a path can be mounted only once
 			c.Guest.Tmpfs = slices.Clone(vocabulary["tmpfs"])
 		}
 	}
 	if d.IntN(2) == 0 {
-		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
+		c.Files = []*blixardv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
-	for _, sh := range s.Shares {
+	for _, sh := range s.AttachedShares() {
 		sh.MountPoint, sh.User = "/shares/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
 	}
 	for i := range s.Volumes {
@@ -421,18 +451,18 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 
 // keptFields are the fields of DrawSpec that varyField must not replace, each with the reason.
 var keptFields = map[protoreflect.FullName]string{
-	"blixard.log.v1.VMSpec.process":      "an update changes nothing about what boots",
-	"blixard.log.v1.VMSpec.image":        "as process",
-	"blixard.log.v1.VMSpec.nixos":        "as process",
-	"blixard.log.v1.VMSpec.flake":        "as process",
-	"blixard.log.v1.VMSpec.container":    "as process",
-	"blixard.log.v1.Image.program":       "as process",
-	"blixard.log.v1.VMSpec.hypervisor":   "the hosts have one for each kind",
-	"blixard.log.v1.VMSpec.on_host_loss": "it goes with the disks",
-	"blixard.log.v1.VMSpec.volumes":      "as on_host_loss",
-	"blixard.log.v1.VMSpec.shares":       "not every host has them",
-	"blixard.log.v1.VMSpec.networks":     "drawImage draws their kinds",
-	"blixard.log.v1.VMSpec.devices":      "as networks",
+	"blixard.v1.VMSpec.process":      "an update changes nothing about what boots",
+	"blixard.v1.VMSpec.boot":         "as process",
+	"blixard.v1.VMSpec.nixos":        "as process",
+	"blixard.v1.VMSpec.flake":        "as process",
+	"blixard.v1.VMSpec.image":        "as process",
+	"blixard.v1.BootImage.program":   "as process",
+	"blixard.v1.VMSpec.hypervisor":   "the hosts have one for each kind",
+	"blixard.v1.VMSpec.on_host_loss": "it goes with the disks",
+	"blixard.v1.VMSpec.volumes":      "as on_host_loss",
+	"blixard.v1.VMSpec.shares":       "not every host has them",
+	"blixard.v1.VMSpec.interfaces":   "drawImage draws their kinds",
+	"blixard.v1.VMSpec.devices":      "as interfaces",
 }
 
 // varyField redraws one field of a message, or of a nested message.
@@ -445,8 +475,9 @@ func (d fieldDrawer) varyField(m protoreflect.Message) {
 	if source := m.Descriptor().Oneofs().ByName("source"); source != nil && m.Has(m.WhichOneof(source)) && d.IntN(2) == 0 {
 		f = m.WhichOneof(source) // the source has as many fields as all the rest
 	}
+	hasParts := f.Message() != nil && !f.IsMap() && !isDuration(f)
 	switch {
-	case f.Message() != nil && !f.IsMap() && m.Has(f) && (keptFields[f.FullName()] != "" || d.IntN(2) == 0):
+	case hasParts && m.Has(f) && (keptFields[f.FullName()] != "" || d.IntN(2) == 0):
 		if f.IsList() {
 			l := m.Mutable(f).List()
 			d.varyField(l.Get(d.IntN(l.Len())).Message())
@@ -476,6 +507,8 @@ func (d fieldDrawer) drawScalar(f protoreflect.FieldDescriptor) protoreflect.Val
 		n = chance.Pick(d.Rand, list...)
 	case strings.HasSuffix(string(f.Name()), "_mib"):
 		n = 64 << d.IntN(8)
+	case isWholeMiB(f):
+		n = 64 * blixardv1.MiB << d.IntN(8)
 	case strings.HasSuffix(string(f.Name()), "_ms"):
 		n = 1000 * int64(1+d.IntN(60))
 	}
@@ -490,6 +523,16 @@ func (d fieldDrawer) drawScalar(f protoreflect.FieldDescriptor) protoreflect.Val
 		return protoreflect.ValueOfUint64(uint64(n))
 	}
 	panic(fmt.Sprintf("sim: explorers draw no %v, as of %s", f.Kind(), f.FullName()))
+}
+
+func isDuration(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && f.Message().FullName() == "google.protobuf.Duration"
+}
+
+// isWholeMiB reports whether a field is the size of a spec's memory or disk.
+func isWholeMiB(f protoreflect.FieldDescriptor) bool {
+	isOfSpec := f.ParentFile().Package() == "blixard.v1"
+	return isOfSpec && f.Parent().Name() != "ImageRef" && strings.HasSuffix(string(f.Name()), "_bytes")
 }
 
 // valuesFor returns the values that a table has for a field.

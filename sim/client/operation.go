@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -84,7 +85,7 @@ type Operation struct {
 	Client int
 	Verb   Verb
 	Name   string
-	Spec   *logv1.VMSpec
+	Spec   *blixardv1.VMSpec
 
 	Settings *logv1.Settings // of SetSettings
 

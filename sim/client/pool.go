@@ -214,7 +214,7 @@ func (p *Pool) CreateInitialVMs() {
 		name := fmt.Sprintf("vm%d", next)
 		next++
 		open++
-		c.beginOp(&Operation{Verb: Create, Name: name, Spec: DrawSpec(c.choice, c.index, name, w.Settings.GetLeaseMs(), p.Workload)}, func(*Operation) {
+		c.beginOp(&Operation{Verb: Create, Name: name, Spec: DrawSpec(c.choice, name, w.Settings.GetLeaseMs(), p.Workload)}, func(*Operation) {
 			open--
 			more(c)
 		})

@@ -126,7 +126,7 @@ func (c *client) useVMs() {
 		c.touched = op.Name
 	}
 	if op.Verb == Create || op.Verb == Update {
-		op.Spec = DrawSpec(c.choice, c.index, op.Name, c.w.Settings.GetLeaseMs(), c.workload)
+		op.Spec = DrawSpec(c.choice, op.Name, c.w.Settings.GetLeaseMs(), c.workload)
 		if m.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
 			op.Spec.Devices, op.Spec.Volumes = nil, nil
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -258,8 +259,8 @@ func drillFailover(w *env, r *rand.Rand) {
 func (w *env) copiedVMs(m *world.Machine) []*logv1.VM {
 	_, vms := w.runningVMs()
 	return slices.DeleteFunc(vms, func(vm *logv1.VM) bool {
-		return vm.Placement.GetNodeId() != m.ID || len(vm.CopyNodes) == 0 || vm.Spec.OnHostLoss != 0 || vm.Spec.LeaseMs != 0 || vm.Spec.DeleteAfterEnd ||
-			vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS
+		return vm.Placement.GetNodeId() != m.ID || len(vm.CopyNodes) == 0 || vm.Spec.OnHostLoss != 0 || vm.Spec.LeaseMs() != 0 || vm.Spec.DeleteAfterEnd ||
+			vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
 	})
 }
 
@@ -346,11 +347,11 @@ func drillHealth(w *env, _ *rand.Rand) {
 			continue
 		}
 		g.Unhealthy, g.Dir.Unhealthy = true, true
-		limit := time.Duration(h.UnhealthyThreshold+1)*(w.realDuration(max(h.IntervalMs, h.TimeoutMs))+2*w.Config.Tick) + roundTrips
+		limit := time.Duration(h.UnhealthyThreshold+1)*(w.realDuration(max(h.IntervalMs(), h.TimeoutMs()))+2*w.Config.Tick) + roundTrips
 		w.expect(failuresHandled, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
 			return g.Dir.Guest != g || w.Newest.VMs[vms[i].Name].Status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		})
-		least := time.Duration(int(h.UnhealthyThreshold)-3) * time.Duration(float64(h.IntervalMs)*1e6/g.Machine.Clock.Rate)
+		least := time.Duration(int(h.UnhealthyThreshold)-3) * time.Duration(float64(h.IntervalMs())*1e6/g.Machine.Clock.Rate)
 		if took := time.Duration(w.Now - start); g.Dir.Guest == g && (took < least || g.FailedProbes < h.UnhealthyThreshold) {
 			w.FailRun(failuresHandled, "%s is shown as unhealthy after %v and %d probes, and has the check %v", vms[i].Name, took, g.FailedProbes, h)
 		}
@@ -374,14 +375,14 @@ func drillCrash(w *env, _ *rand.Rand) {
 			f := status().GetLastFailure()
 			return f.GetAttempt() == g.Instance.Attempt && f.Reason == "Crashed" && f.ExitCode == 128+11
 		})
-		if vms[i].Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
+		if vms[i].Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
 			w.expect(failuresHandled, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {
 				return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > g.Instance.Attempt || newest.HasUsedAllRestarts(w.Newest.VMs[name])
 			})
 		}
 	}
 	if i := slices.IndexFunc(vms, func(vm *logv1.VM) bool {
-		return vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER && !vm.Spec.DeleteAfterEnd
+		return vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !vm.Spec.DeleteAfterEnd
 	}); i >= 0 {
 		w.restartInBackoff(vms[i])
 	}

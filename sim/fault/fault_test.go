@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -52,20 +52,20 @@ func TestFaultsPrintAndParse(t *testing.T) {
 
 func TestCallPrintsAndParses(t *testing.T) {
 	rich := client.PlainVM()
-	rich.Vcpus, rich.Restart, rich.LeaseMs, rich.Priority = 2, logv1.RestartPolicy_RESTART_POLICY_NEVER, 7000, -3
-	rich.Labels = map[string]string{"a": "1", "b.c/d": "x y)=\u00e4"}
+	rich.Vcpus, rich.RestartPolicy, rich.Lease, rich.Priority = 2, blixardv1.RestartPolicy_RESTART_POLICY_NEVER, blixardv1.Milliseconds(7000), -3
+	rich.Require = map[string]string{"a": "1", "b.c/d": "x y)=\u00e4"}
 	image := client.PlainVM()
-	image.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
-		Cmdline: "a b=c", Kernel: &logv1.Artifact{Digest: "sha256:00"}, Disks: []*logv1.Disk{{Name: "d", SizeMib: 4}},
+	image.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
+		Cmdline: "a b=c", Kernel: &blixardv1.ImageRef{Digest: "sha256:00"}, Disks: []*blixardv1.Disk{{Name: "d", SizeBytes: 4 << 20}},
 	}}
-	image.MemoryMib = 0
+	image.MemoryBytes = 0
 	process := client.PlainVM()
 	process.GetProcess().Argv = []string{"/bin/sh", "-c", "exit 1"}
 	nixos := client.PlainVM()
-	nixos.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: []*logv1.NixosModule{
-		{Source: &logv1.NixosModule_Inline{Inline: "{ a = \"%s\"; }\n"}}, {},
+	nixos.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{
+		{Source: &blixardv1.NixosModule_Inline{Inline: "{ a = \"%s\"; }\n"}}, {},
 	}}}
-	for _, spec := range []*logv1.VMSpec{client.PlainVM(), rich, image, process, nixos, {}} {
+	for _, spec := range []*blixardv1.VMSpec{client.PlainVM(), rich, image, process, nixos, {}} {
 		a := Call{Client: 3, Verb: client.Update, Name: "vm1", Spec: spec}
 		back, err := Parse(a.String())
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -92,7 +93,7 @@ type copiedVM struct {
 // startCopiedVM returns when the writer has just proposed to add the mirror.
 func startCopiedVM(s *sim.Story) copiedVM {
 	spec := sim.ImageVM()
-	spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, 2
+	spec.OnHostLoss, spec.Copies = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, 2
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", spec)

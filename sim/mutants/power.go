@@ -3,7 +3,7 @@ package mutants
 import (
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -19,7 +19,7 @@ var powerBugs = []Mutant{
 const releasedEarly = "only a VM that has ended is deallocated"
 
 // lend runs a second VM with the spec of a stopped one, and then tries to start the first one.
-func lend(s *sim.Story, vm *logv1.VMSpec) {
+func lend(s *sim.Story, vm *blixardv1.VMSpec) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
@@ -38,7 +38,7 @@ func lend(s *sim.Story, vm *logv1.VMSpec) {
 
 func lendPort(s *sim.Story) {
 	vm := sim.ImageVM()
-	vm.Networks = []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
+	vm.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
 	lend(s, vm)
 }
 
@@ -50,7 +50,7 @@ func lendVolume(s *sim.Story) {
 // A guest that may be restarted twice crashes again and again, and so does the daemon of its host.
 func crashBeyondLimit(s *sim.Story) {
 	vm := sim.WaitVM()
-	vm.Restart, vm.MaxRestarts = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 2
+	vm.RestartPolicy, vm.MaxRestarts = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 2
 	s.MustDo(client.Create, "a", vm)
 	for range 3 {
 		_, host := s.AwaitRunning("a")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -65,7 +66,7 @@ func TestRegressionStories(t *testing.T) {
 // A guest that ignores its power button has a grace period that is longer than its lease.
 func rebootWithLongGrace(s *sim.Story) {
 	vm := sim.ReplaceVM()
-	vm.StopGraceMs = 60_000
+	vm.StopGrace = blixardv1.Milliseconds(60_000)
 	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.Reboot{Node: host.Number(), For: time.Second})
@@ -287,7 +288,7 @@ func failingCommandCheck(s *sim.Story) {
 	s.UploadImage()
 	spec := sim.ImageVM()
 	spec.Health = probedVM().Health
-	spec.Health.Probe = &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"/check"}}}
+	spec.Health.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}}
 	s.MustDo(client.Create, "a", spec)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.GuestSick{Node: host.Number()})
@@ -354,7 +355,7 @@ func pausedCrashes(s *sim.Story) {
 // A guest with the restart policy never reboots.
 func rebootsOnce(s *sim.Story) {
 	vm := sim.ReplaceVM()
-	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	vm.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.GuestReboot{Node: host.Number()})
@@ -366,7 +367,7 @@ func rebootsOnce(s *sim.Story) {
 // A VM with the restart policy never has ended, and then its host is lost.
 func loseHostOfFinishedVM(s *sim.Story) {
 	vm := sim.ReplaceVM()
-	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	vm.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.GuestCrash{Node: host.Number()})
@@ -384,9 +385,9 @@ func nixMigration(s *sim.Story) {
 // The memory of a running VM is reduced, and then raised again.
 func resizeMemory(s *sim.Story) {
 	s.UploadImage()
-	with := func(mib uint64) *logv1.VMSpec {
+	with := func(mib uint64) *blixardv1.VMSpec {
 		vm := sim.ImageVM()
-		vm.OnUpdate, vm.MemoryMib = logv1.OnUpdate_ON_UPDATE_NEXT_START, mib
+		vm.OnUpdate, vm.MemoryBytes = blixardv1.OnUpdate_ON_UPDATE_NEXT_START, mib*blixardv1.MiB
 		return vm
 	}
 	s.MustDo(client.Create, "a", with(1024))
@@ -417,7 +418,7 @@ func crashAfterTemplateStart(s *sim.Story) {
 func stopDuringFallbackBuild(s *sim.Story) {
 	s.UploadImage()
 	spec := sim.NixVM()
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	first := s.Another(s.Leader())
 	others := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m == first })
 	for _, m := range others {

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
@@ -31,7 +32,7 @@ func useSecret(s *sim.Story) {
 
 	s.UploadImage()
 	spec := sim.ImageVM()
-	spec.Secrets = []*logv1.SecretMount{{Secret: "key"}}
+	spec.Secrets = []*blixardv1.SecretMount{{Secret: "key"}}
 	try(&logv1.CreateVMOp{Name: "web", Spec: spec})
 	try(&logv1.DeleteSecretOp{Name: "key"})
 	s.AwaitRunning("web")

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
@@ -21,7 +22,7 @@ var serviceBugs = []Mutant{
 // The only replica can't move live. The VM restarts while the daemon of another host hangs, and then its host is drained.
 func restartAndDrainReplica(s *sim.Story) {
 	spec := sim.ReplaceVM()
-	spec.Service, spec.Hypervisor, spec.Source = "web", logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
+	spec.Service, spec.Hypervisor, spec.Source = "web", blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
 	s.MustDo(client.Create, "web", spec)
 	_, host := s.AwaitRunning("web")
 	for range 5 {

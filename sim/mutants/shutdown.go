@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -37,7 +37,7 @@ var shutdownBugs = []Mutant{
 }
 
 // createOn creates a VM that runs on a host, and may leave it later.
-func createOn(s *sim.Story, host *world.Machine, name string, spec *logv1.VMSpec) {
+func createOn(s *sim.Story, host *world.Machine, name string, spec *blixardv1.VMSpec) {
 	others := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m == host || !m.IsMember })
 	for _, m := range others {
 		s.MustDo(client.Cordon, m.Name, nil)
@@ -60,7 +60,7 @@ func mustRunSoon(s *sim.Story, name string, on func(*world.Machine) bool) {
 func rebootLeader(s *sim.Story) {
 	host := s.Leader()
 	once := sim.WaitVM()
-	once.Restart, once.DeleteAfterEnd = logv1.RestartPolicy_RESTART_POLICY_NEVER, true
+	once.RestartPolicy, once.DeleteAfterEnd = blixardv1.RestartPolicy_RESTART_POLICY_NEVER, true
 	s.UploadImage()
 	createOn(s, host, "free", sim.OpenVM())
 	createOn(s, host, "disk", sim.ImageVM())

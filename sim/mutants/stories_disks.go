@@ -4,6 +4,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -16,7 +17,7 @@ func rollsBack(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ImageVM())
 	s.AwaitRunning("a")
 	more := sim.ImageVM()
-	more.GetImage().Disks = append(more.GetImage().Disks, &logv1.Disk{Name: "more", SizeMib: 64})
+	more.GetBoot().Disks = append(more.GetBoot().Disks, &blixardv1.Disk{Name: "more", SizeBytes: 64 * blixardv1.MiB})
 	s.MustDo(client.Update, "a", more)
 	s.MustDo(client.Rollback, "a", nil)
 	s.Wait(time.Second)
@@ -60,7 +61,7 @@ func addDiskThenLoseHost(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.OpenVM())
 	s.AwaitRunning("a")
 	spec := logv1.Clone(s.View().VM("a").Spec)
-	spec.GetImage().Disks = sim.ImageVM().GetImage().Disks
+	spec.GetBoot().Disks = sim.ImageVM().GetBoot().Disks
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)
 	s.Wait(10 * time.Second)
@@ -73,7 +74,7 @@ func addDiskThenLoseHost(s *sim.Story) {
 func stoppedVMOfFencedHost(s *sim.Story) {
 	s.UploadImage()
 	vm := sim.ImageVM()
-	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	vm.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
 	s.MustDo(client.Stop, "a", nil)
@@ -91,7 +92,7 @@ func migrateAfterBackup(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	vm := sim.ImageVM()
-	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	vm.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	var target *world.Machine
@@ -112,7 +113,7 @@ func confirmBootOfBackup(s *sim.Story) {
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Cordon, "n2", nil)
 	spec := sim.ReplaceVM()
-	spec.LeaseMs = 90_000
+	spec.Lease = blixardv1.Milliseconds(90_000)
 	s.MustDo(client.Create, "a", spec)
 	_, host := s.AwaitRunning("a")
 	s.RestoreAfter(func() {
@@ -161,7 +162,7 @@ func targetReportsLate(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	vm := sim.ImageVM()
-	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	vm.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	var target *world.Machine
@@ -173,7 +174,7 @@ func targetReportsLate(s *sim.Story) {
 
 // A VM moves to a host that has joined after the backup. The servers are lost before the source has
 // deleted its copy.
-func migrateToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
+func migrateToUnknownHost(s *sim.Story, vm *blixardv1.VMSpec) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", vm)
@@ -189,14 +190,14 @@ func migrateToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
 
 func diskOnUnknownHost(s *sim.Story) {
 	vm := sim.ImageVM()
-	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	vm.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	migrateToUnknownHost(s, vm)
 }
 
 func volumeOnUnknownHost(s *sim.Story) {
 	s.CreateVolume()
 	vm := sim.VolumeVM()
-	vm.GetImage().Disks = nil
+	vm.GetBoot().Disks = nil
 	migrateToUnknownHost(s, vm)
 }
 
@@ -204,7 +205,7 @@ func volumeOnUnknownHost(s *sim.Story) {
 func shrinkDisk(s *sim.Story) {
 	s.UploadImage()
 	vm := sim.ImageVM()
-	vm.GetImage().Disks[0].SizeMib *= 2
+	vm.GetBoot().Disks[0].SizeBytes *= 2
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	s.Submit(client.Update, "a", sim.ImageVM())
@@ -218,7 +219,7 @@ func ownLeaseAfterBackup(s *sim.Story) {
 	var host *world.Machine
 	s.RestoreAfter(func() {
 		vm := sim.ReplaceVM()
-		vm.LeaseMs = 600_000
+		vm.Lease = blixardv1.Milliseconds(600_000)
 		s.MustDo(client.Update, "a", vm)
 		s.MustDo(client.Uncordon, "n2", nil)
 		_, host = s.AwaitRunning("a")
@@ -306,7 +307,7 @@ func switchedOnAfterBackup(s *sim.Story) {
 	s.Wait(30 * time.Second)
 	s.Do(&client.Operation{Verb: client.ConfirmOff, Name: host.Name, Epoch: 1})
 	vm := sim.ReplaceVM()
-	vm.LeaseMs = 600_000
+	vm.Lease = blixardv1.Milliseconds(600_000)
 	s.MustDo(client.Create, "a", vm)
 	s.Until("the host is off", 20*time.Second, func() bool {
 		return s.View().Node(host.ID).Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -26,7 +27,7 @@ func restartDaemon(s *sim.Story) {
 // A VM that ignores its power button is stopped.
 func stopDeaf(s *sim.Story) {
 	vm := sim.ReplaceVM()
-	vm.StopGraceMs = 5000
+	vm.StopGrace = blixardv1.Milliseconds(5000)
 	s.MustDo(client.Create, "a", vm)
 	uid, _ := s.AwaitRunning("a")
 	s.MustDo(client.Stop, "a", nil)
@@ -131,11 +132,11 @@ func cloneHost(s *sim.Story, steal int) {
 var spareHost = sim.Config{Servers: 3, Hosts: 1, Spares: 2}
 
 // probedVM returns a spec that is probed every second, and unhealthy after one failure.
-func probedVM() *logv1.VMSpec {
+func probedVM() *blixardv1.VMSpec {
 	s := sim.ReplaceVM()
-	s.Health = &logv1.Health{
-		Probe:         &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-		StartPeriodMs: 1, IntervalMs: 1000, TimeoutMs: 500, HealthyThreshold: 1, UnhealthyThreshold: 1,
+	s.Health = &blixardv1.Health{
+		Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
+		StartPeriod: blixardv1.Milliseconds(1), Interval: blixardv1.Milliseconds(1000), Timeout: blixardv1.Milliseconds(500), HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
 	return s
 }
@@ -167,7 +168,7 @@ func hostLossWithPriorities(s *sim.Story) {
 	}
 	for i, name := range []string{"low", "mid", "high"} {
 		spec := sim.ReplaceVM()
-		spec.MemoryMib, spec.Priority = 2048, int32(i)
+		spec.MemoryBytes, spec.Priority = 2048*blixardv1.MiB, int32(i)
 		s.MustDo(client.Create, name, spec)
 		s.AwaitRunning(name)
 	}
@@ -181,7 +182,7 @@ func hostLossWithPriorities(s *sim.Story) {
 			continue
 		}
 		spec := sim.ReplaceVM()
-		spec.MemoryMib, spec.Priority = 5120, 1000
+		spec.MemoryBytes, spec.Priority = 5120*blixardv1.MiB, 1000
 		s.MustDo(client.Create, "full"+m.Name, spec)
 	}
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
@@ -260,7 +261,7 @@ func twoServersLeave(s *sim.Story) {
 var fiveServers = sim.Config{Servers: 5}
 
 // runOnFourthNode runs a VM on n4, which is not a server.
-func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *world.Machine {
+func runOnFourthNode(s *sim.Story, vm *blixardv1.VMSpec) *world.Machine {
 	host := s.Machines[3]
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)

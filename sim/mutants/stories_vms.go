@@ -4,6 +4,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -22,7 +23,7 @@ func beginMigration(s *sim.Story) (from, to *world.Machine) {
 	return beginMigrationOf(s, sim.ImageVM())
 }
 
-func beginMigrationOf(s *sim.Story, spec *logv1.VMSpec) (from, to *world.Machine) {
+func beginMigrationOf(s *sim.Story, spec *blixardv1.VMSpec) (from, to *world.Machine) {
 	s.UploadImage()
 	leader := s.Leader()
 	s.MustDo(client.Cordon, leader.Name, nil)
@@ -181,10 +182,10 @@ func cancelMigration(s *sim.Story) {
 
 func releaseDevice(s *sim.Story) {
 	s.UploadImage()
-	with := func(n uint32) *logv1.VMSpec {
+	with := func(n uint32) *blixardv1.VMSpec {
 		vm := sim.ImageVM()
-		vm.OnUpdate = logv1.OnUpdate_ON_UPDATE_NEXT_START
-		vm.Devices = []*logv1.DeviceRequest{{Kind: "gpu", Count: n}}
+		vm.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_NEXT_START
+		vm.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu", Count: n}}
 		return vm
 	}
 	s.MustDo(client.Create, "a", with(2))
@@ -299,7 +300,7 @@ func crashAfterRevert(s *sim.Story) {
 // drainWithoutRoom fills the only host until a VM has to wait, and then drains it.
 func drainWithoutRoom(s *sim.Story) {
 	spec := sim.ReplaceVM()
-	spec.MemoryMib = s.View().NodeByName("n1").Host.Facts.Capacity.MemoryMib
+	spec.MemoryBytes = s.View().NodeByName("n1").Host.Facts.Capacity.MemoryMib * blixardv1.MiB
 	s.MustDo(client.Create, "a", spec)
 	s.MustDo(client.Create, "b", spec)
 	s.AwaitRunning("a")
@@ -328,7 +329,7 @@ func migrateOfflineToHost(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	spec := sim.MigratableNixVM()
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s.MustDo(client.Create, "a", spec)
 	_, from := s.AwaitRunning("a")
 	s.MustDo(client.MigrateOffline, "a", nil)

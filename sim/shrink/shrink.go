@@ -360,12 +360,12 @@ func roundDurations(f fault.Fault, unit time.Duration) fault.Fault {
 }
 
 // simplerCalls returns copies of a with the plain spec, or with one field less. An Update keeps
-// its revision label, possibly shortened, because an update without a change behaves differently.
+// the field of client.MarkSpec, because an update without a change behaves differently.
 func simplerCalls(a fault.Call) (list []fault.Fault) {
 	if a.Spec == nil {
 		return nil
 	}
-	const mark, digits = "labels.revision=", 3
+	const mark = "cpu_shares="
 	fields, kept := fieldtext.FromMessage(a.Spec, client.PlainVM()), []string(nil)
 	if i := slices.IndexFunc(fields, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == client.Update {
 		kept = []string{fields[i]}
@@ -380,9 +380,6 @@ func simplerCalls(a fault.Call) (list []fault.Fault) {
 	}
 	if len(fields) > 0 {
 		with(nil, kept...)
-	}
-	if len(kept) > 0 && len(kept[0]) > len(mark)+digits {
-		with(slices.Clone(fields), mark+kept[0][len(kept[0])-digits:])
 	}
 	for i := range fields {
 		if len(fields) > 1 {

@@ -103,10 +103,10 @@ func TestSameFailure(t *testing.T) {
 	}
 }
 
-// A simplified Update keeps its unique label. Without it, the update would change nothing, and fail
+// A simplified Update keeps its mark. Without it, the update would change nothing, and fail
 // other checks.
-func TestSimplifiedUpdateKeepsRevisionLabel(t *testing.T) {
-	f, err := fault.Parse("(Call c1 Update vm1 vcpus=2 memory_mib=512 labels.a=1 labels.revision=11672267640140938562)")
+func TestSimplifiedUpdateKeepsItsMark(t *testing.T) {
+	f, err := fault.Parse("(Call c1 Update vm1 vcpus=2 priority=1 require.a=1 cpu_shares=562)")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func TestSimplifiedUpdateKeepsRevisionLabel(t *testing.T) {
 		}
 		f = list[len(list)-1]
 	}
-	if got, want := fault.String(f), "(Call c1 Update vm1 labels.revision=562)"; got != want {
+	if got, want := fault.String(f), "(Call c1 Update vm1 cpu_shares=562)"; got != want {
 		t.Errorf("the simplest is %s, want %s", got, want)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -28,8 +29,8 @@ import (
 //   - The final response is lost (AnswerLost).
 type Archive struct {
 	Snapshot          // the content and uid of the snapshot
-	Spec              *logv1.VMSpec
-	Hypervisor        logv1.Hypervisor
+	Spec              *blixardv1.VMSpec
+	Hypervisor        blixardv1.Hypervisor
 	HypervisorVersion string
 }
 

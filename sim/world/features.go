@@ -3,6 +3,7 @@ package world
 import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // missingFeature returns what a machine lacks in a world with MixedFeatures, or "". The first machine has
@@ -26,7 +27,7 @@ func (m *Machine) removeFeature(f *logv1.HostFacts) *logv1.HostFacts {
 		f.Kvm.Usable, f.Hypervisors[0].Kvm = false, false
 	case "QEMU":
 		f.Hypervisors = f.Hypervisors[1:]
-		f.UnusableHypervisors = []*logv1.UnusableHypervisor{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Why: "sim"}}
+		f.UnusableHypervisors = []*logv1.UnusableHypervisor{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Why: "sim"}}
 	}
 	return f
 }

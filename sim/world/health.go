@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 )
@@ -24,7 +24,7 @@ func (d *Daemon) startProbe(a vmm.Action) {
 		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a) })
 		return
 	}
-	timeout := time.Duration(float64(a.Health.GetTimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
+	timeout := time.Duration(float64(a.Health.TimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.Dirs.Get(a.Instance.UID)
 	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || dir.Guest.Flaky && dir.Guest.FailedProbes == 0
@@ -69,7 +69,7 @@ func (d *Daemon) finishProbe(p probe) {
 
 // countProbe records the result of a probe. Failures during the start period count only after a
 // first success. Failures that the host may have caused never count.
-func (g *Guest) countProbe(h *logv1.Health, d vmm.Done) {
+func (g *Guest) countProbe(h *blixardv1.Health, d vmm.Done) {
 	const late = int64(time.Second) // the daemon may get the result this much later
 	if g.FailureThreshold = h.GetUnhealthyThreshold(); h.GetCommand() != nil {
 		g.FailureThreshold = math.MaxUint32 // a command only reports
@@ -77,7 +77,7 @@ func (g *Guest) countProbe(h *logv1.Health, d vmm.Done) {
 	switch {
 	case d.Err == "":
 		g.FailedProbes, g.answered = 0, true
-	case d.Unknown, !g.answered && g.Machine.BootTime()-g.ReadyAt+late < int64(h.GetStartPeriodMs())*int64(time.Millisecond):
+	case d.Unknown, !g.answered && g.Machine.BootTime()-g.ReadyAt+late < int64(h.StartPeriodMs())*int64(time.Millisecond):
 	default:
 		g.FailedProbes++
 	}

@@ -300,7 +300,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		dir.Incoming = a.Verb == vmm.Receive // the real record has it from the start
 		m.Dirs.Set(dir.UID, dir)
 	}
-	if dir.shares = a.Assignment.GetSpec().GetShares(); len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
+	if dir.shares = a.Assignment.GetSpec().AttachedShares(); len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
 		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
 		return
 	}
@@ -316,8 +316,8 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	}
 	dir.Lease, dir.nextLease, dir.pendingMs = leaseOf(a), nil, 0
 	dir.Exit, dir.state, dir.Reason, dir.RunGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
-	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.BootID
-	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().GetStopGraceMs(), false, a.Restarts
+	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestartPolicy(), m.BootID
+	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().StopGraceMs(), false, a.Restarts
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
 	dir.mounts, dir.startFailure, dir.lastBoot, dir.TemplateStart = a.Assignment.GetVolumes(), nil, nil, TemplateStart{}

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world/disk"
@@ -191,7 +192,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		Capacity: m.Capacity, Devices: devices,
 		Hypervisors: []*logv1.HypervisorFact{
 			m.qemuFact(),
-			{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
 		},
 		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
 		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -98,8 +99,8 @@ func (g *Guest) startListening() {
 }
 
 // HasWritableDisks reports whether a VM has disks that a migration must copy.
-func HasWritableDisks(spec *logv1.VMSpec) bool {
-	return len(spec.GetNixos().GetVolumes()) > 0 || slices.ContainsFunc(spec.GetImage().GetDisks(), func(d *logv1.Disk) bool { return !d.ReadOnly })
+func HasWritableDisks(spec *blixardv1.VMSpec) bool {
+	return len(spec.GetNixos().GetDisks()) > 0 || slices.ContainsFunc(spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.ReadOnly })
 }
 
 // mirrorDisks writes the source's data to the disks and volumes of an incoming guest.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
@@ -127,7 +128,7 @@ func corruptEntries(m *raftpb.Message) {
 		if logv1.Decode(e.Data, cmd) != nil || cmd.GetCreateVm() == nil {
 			continue
 		}
-		cmd.GetCreateVm().Spec.MemoryMib++
+		cmd.GetCreateVm().Spec.MemoryBytes += blixardv1.MiB
 		m.Entries[i] = proto.CloneOf(e)
 		m.Entries[i].Data = logv1.Encode(cmd)
 	}

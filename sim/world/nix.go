@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 )
@@ -97,8 +98,8 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 		m.w.CountEvent("Evaluated")
 	}
 	m.Nix.Paths[path] = true
-	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
-	if r.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU {
+	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.NixosShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
+	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		r.Stays, r.NeedsKvm = "the runner does not support live migration", r.Hypervisor != 0
 	}
 	return r

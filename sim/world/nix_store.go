@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // This file simulates the paths and the GC roots of a Nix store.
@@ -23,9 +24,10 @@ func newNixStore() NixStore {
 }
 
 // StorePath returns the store path of a spec's runner, which is the same on every machine.
-func StorePath(uid string, spec *logv1.VMSpec) string {
-	b := logv1.Encode(&logv1.VMSpec{
-		Source: spec.Source, Vcpus: spec.Vcpus, MemoryMib: spec.MemoryMib, Hypervisor: spec.Hypervisor,
+func StorePath(uid string, spec *blixardv1.VMSpec) string {
+	b := logv1.Encode(&blixardv1.VMSpec{
+		Source: spec.Source, Vcpus: spec.Vcpus, MemoryBytes: spec.MemoryBytes, Hypervisor: spec.Hypervisor,
+		Interfaces: spec.NixosInterfaces(), Shares: spec.NixosShares(),
 	})
 	sum := sha256.Sum256(append(b, uid...))
 	return "/nix/store/" + hex.EncodeToString(sum[:8])

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/lan"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -123,7 +124,7 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 			}
 		}
 		for _, uid := range slices.Compact(slices.Sorted(slices.Values(uids))) {
-			r.PortConflicts = append(r.PortConflicts, &logv1.PortConflict{VmUid: uid, Port: port, Protocol: logv1.Protocol_PROTOCOL_TCP, Program: "sim"})
+			r.PortConflicts = append(r.PortConflicts, &logv1.PortConflict{VmUid: uid, Port: port, Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: "sim"})
 		}
 	}
 	return r

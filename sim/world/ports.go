@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Another program may use a port that the flake of a starting VM forwards: during one start (PortBusy), or
@@ -13,7 +13,7 @@ import (
 // ReasonPortTaken is the exit reason of that start.
 const ReasonPortTaken = "PortTaken"
 
-func forwardedPorts(spec *logv1.VMSpec) (ports []uint32) {
+func forwardedPorts(spec *blixardv1.VMSpec) (ports []uint32) {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
 		ports = append(ports, p.HostPort)
 	}
@@ -21,7 +21,7 @@ func forwardedPorts(spec *logv1.VMSpec) (ports []uint32) {
 }
 
 // openPorts returns an error text if another program uses a port of a spec.
-func (m *Machine) openPorts(spec *logv1.VMSpec) string {
+func (m *Machine) openPorts(spec *blixardv1.VMSpec) string {
 	for _, port := range forwardedPorts(spec) {
 		if _, taken := m.w.DrawFailpoint("PortTaken", m.Place(), m.w.Rates.PortTaken, 0, 0); taken {
 			m.takenPorts = append(m.takenPorts, port)
@@ -35,6 +35,6 @@ func (m *Machine) openPorts(spec *logv1.VMSpec) string {
 }
 
 // HasTakenPort reports whether another program permanently uses a port that a spec forwards.
-func (m *Machine) HasTakenPort(spec *logv1.VMSpec) bool {
+func (m *Machine) HasTakenPort(spec *blixardv1.VMSpec) bool {
 	return slices.ContainsFunc(forwardedPorts(spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) })
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -63,16 +64,16 @@ type Dir struct {
 
 	Shim          *Shim
 	Guest         *Guest
-	zombie        *Guest              // dead, and not yet gone from the process table
-	forks         bool                // a process VM, which may fork
-	AskedToStop   shim.Instance       // the instance that was asked to shut down
-	Policy        logv1.RestartPolicy // of the spec that it was ordered to start with
-	Unhealthy     bool                // the newest guest was made unhealthy
-	Ran           bool                // a guest has run here
-	bootID        string              // of the machine, when it was started last; empty once its end was noticed
+	zombie        *Guest                  // dead, and not yet gone from the process table
+	forks         bool                    // a process VM, which may fork
+	AskedToStop   shim.Instance           // the instance that was asked to shut down
+	Policy        blixardv1.RestartPolicy // of the spec that it was ordered to start with
+	Unhealthy     bool                    // the newest guest was made unhealthy
+	Ran           bool                    // a guest has run here
+	bootID        string                  // of the machine, when it was started last; empty once its end was noticed
 	TemplateStart TemplateStart
-	shares        []*logv1.Share // host directories of the newest start
-	Reason        string         // why the newest guest exited, if the host can detect it
+	shares        []*blixardv1.Share // host directories of the newest start
+	Reason        string             // why the newest guest exited, if the host can detect it
 }
 
 // dirDisks has the disks of a VM, and the state of their restore from a snapshot.
@@ -157,7 +158,7 @@ type Guest struct {
 	awaitsTemplate, FromTemplate, NeedsIdentity bool // waits for its template; has resumed from it; has not received its identity since
 
 	SharesLost bool // its virtiofsd has exited
-	Shares     []*logv1.Share
+	Shares     []*blixardv1.Share
 
 	// Live migration: see migrate.go.
 	Memory     uint64 // identifies the boot that this memory comes from

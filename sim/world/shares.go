@@ -7,6 +7,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
@@ -25,8 +26,8 @@ import (
 //   - n3, n6, ... allow only two directories.
 
 // CanServeShares reports whether the machine can run a VM with these shares.
-func (m *Machine) CanServeShares(shares []*logv1.Share) bool {
-	return m != nil && m.HasVirtiofsd() && m.QemuShares() && !slices.ContainsFunc(shares, func(s *logv1.Share) bool {
+func (m *Machine) CanServeShares(shares []*blixardv1.Share) bool {
+	return m != nil && m.HasVirtiofsd() && m.QemuShares() && !slices.ContainsFunc(shares, func(s *blixardv1.Share) bool {
 		return s.User == "" && !slices.Contains(m.AllowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.AllowedPaths(), s.Source)
 	})
 }
@@ -57,7 +58,7 @@ func (m *Machine) softwareIndex() int {
 // qemuFact returns the host's facts about QEMU. Capabilities are listed only if they differ from the
 // default.
 func (m *Machine) qemuFact() *logv1.HypervisorFact {
-	f := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: m.qemuVersion(), Kvm: true}
+	f := &logv1.HypervisorFact{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: m.qemuVersion(), Kvm: true}
 	if !m.QemuShares() {
 		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
 	}

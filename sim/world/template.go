@@ -42,8 +42,8 @@ func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
 	if !vmm.SuitsTemplate(a) {
 		return
 	}
-	machine := fmt.Sprint(s.Vcpus, s.MemoryMib, len(s.GetImage().Disks)+len(s.Volumes), len(a.Assignment.Interfaces))
-	name := vmm.TemplateKey{Kernel: s.GetImage().Kernel.GetDigest(), Initrd: s.GetImage().Initrd.GetDigest(), Machine: []string{machine}}.Name()
+	machine := fmt.Sprint(s.Vcpus, s.MemoryMiB(), len(s.GetBoot().Disks)+len(s.Volumes), len(a.Assignment.Interfaces))
+	name := vmm.TemplateKey{Kernel: s.GetBoot().Kernel.GetDigest(), Initrd: s.GetBoot().Initrd.GetDigest(), Machine: []string{machine}}.Name()
 	if t := m.Templates[name]; t != nil {
 		dir.TemplateStart.loading, t.used = t, w.Now
 		if after, ok := w.DrawFailpoint("TemplateDeleted", m.Place(), w.Rates.TemplateFails, 0, 3*time.Second); ok {

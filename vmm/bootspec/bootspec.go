@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The disks of a VM with a program, by their names: the guest mounts WritableLayerDisk over RootDisk.
@@ -18,7 +19,7 @@ const (
 )
 
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
-func SharedDisks(i *logv1.Image) (list []*logv1.Disk) {
+func SharedDisks(i *blixardv1.BootImage) (list []*blixardv1.Disk) {
 	for _, d := range i.GetDisks() {
 		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk) {
 			list = append(list, d)
@@ -28,7 +29,7 @@ func SharedDisks(i *logv1.Image) (list []*logv1.Disk) {
 }
 
 // KernelOf returns the files of the kernel that a VM with a program boots.
-func KernelOf(i *logv1.Image) *logv1.GuestKernel {
+func KernelOf(i *blixardv1.BootImage) *logv1.GuestKernel {
 	k := &logv1.GuestKernel{Kernel: i.GetKernel(), Initrd: i.GetInitrd()}
 	for _, d := range SharedDisks(i) {
 		if d.Name == ModulesDisk {
@@ -39,19 +40,19 @@ func KernelOf(i *logv1.Image) *logv1.GuestKernel {
 }
 
 // KernelFiles returns the artifacts of a kernel.
-func KernelFiles(k *logv1.GuestKernel) []*logv1.Artifact {
+func KernelFiles(k *logv1.GuestKernel) []*blixardv1.ImageRef {
 	if k.Modules == nil {
-		return []*logv1.Artifact{k.Kernel, k.Initrd}
+		return []*blixardv1.ImageRef{k.Kernel, k.Initrd}
 	}
-	return []*logv1.Artifact{k.Kernel, k.Initrd, k.Modules}
+	return []*blixardv1.ImageRef{k.Kernel, k.Initrd, k.Modules}
 }
 
 // WritableLayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
 // hosts overcommit this space.
-func WritableLayerMiB(i *logv1.Image) (mib uint64) {
+func WritableLayerMiB(i *blixardv1.BootImage) (mib uint64) {
 	for _, d := range i.GetDisks() {
 		if i.GetProgram() != nil && d.GetName() == WritableLayerDisk && d.GetSource() == nil {
-			mib += d.GetSizeMib()
+			mib += d.SizeMiB()
 		}
 	}
 	return mib
@@ -70,7 +71,7 @@ func CompareVersions(a, b string) int {
 }
 
 // RootOf returns the disk with the container image of a VM, or nil.
-func RootOf(i *logv1.Image) *logv1.Disk {
+func RootOf(i *blixardv1.BootImage) *blixardv1.Disk {
 	for _, d := range i.GetDisks() {
 		if i.Program != nil && d.Name == RootDisk && d.Source != nil {
 			return d
@@ -83,10 +84,10 @@ func RootOf(i *logv1.Image) *logv1.Disk {
 const MicrovmStateDir = "/var/lib/microvms"
 
 // SharesStore reports whether a share is the host's Nix store, read-only. Every host allows that.
-func SharesStore(s *logv1.Share) bool { return s.ReadOnly && s.Source == "/nix/store" }
+func SharesStore(s *blixardv1.Share) bool { return s.ReadOnly && s.Source == "/nix/store" }
 
 // NixArtifacts returns the files that a NixOS system or a flake is built from.
-func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
+func NixArtifacts(spec *blixardv1.VMSpec) (list []*blixardv1.ImageRef) {
 	for _, m := range spec.GetNixos().GetModules() {
 		if f := m.GetFile(); f != nil {
 			list = append(list, f)
@@ -104,6 +105,6 @@ func FilesDisk(i int) string { return filesPrefix + strconv.Itoa(i) }
 const filesPrefix = "files-"
 
 // IsFilesDisk reports whether a disk has mounted files. They may be private, so each VM has its own copy.
-func IsFilesDisk(i *logv1.Image, d *logv1.Disk) bool {
+func IsFilesDisk(i *blixardv1.BootImage, d *blixardv1.Disk) bool {
 	return i.GetProgram() != nil && d.Source != nil && d.ReadOnly && strings.HasPrefix(d.Name, filesPrefix)
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Within reports whether the path name is one of folders, or below one.
@@ -18,14 +18,14 @@ func Within(name string, dirs []string) bool {
 }
 
 // HostPaths returns the paths that a spec uses on its host, which the host must allow.
-func HostPaths(spec *logv1.VMSpec) (list []string) {
-	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
+func HostPaths(spec *blixardv1.VMSpec) (list []string) {
+	for _, s := range spec.GetShares() {
 		if !SharesStore(s) && s.User == "" {
 			list = append(list, s.Source)
 		}
 	}
-	for _, v := range spec.GetNixos().GetVolumes() {
-		if p := v.GetData().GetPath(); path.IsAbs(p) {
+	for _, v := range spec.GetNixos().GetDisks() {
+		if p := v.GetPath(); path.IsAbs(p) {
 			list = append(list, p)
 		}
 	}
@@ -33,9 +33,9 @@ func HostPaths(spec *logv1.VMSpec) (list []string) {
 }
 
 // HostVolumes returns the absolute paths of the writable volumes of a NixOS VM.
-func HostVolumes(spec *logv1.VMSpec) (list []string) {
-	for _, v := range spec.GetNixos().GetVolumes() {
-		if d := v.GetData(); path.IsAbs(d.GetPath()) && !d.ReadOnly {
+func HostVolumes(spec *blixardv1.VMSpec) (list []string) {
+	for _, d := range spec.GetNixos().GetDisks() {
+		if path.IsAbs(d.GetPath()) && !d.ReadOnly {
 			list = append(list, d.Path)
 		}
 	}

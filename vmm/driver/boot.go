@@ -5,6 +5,7 @@ import (
 	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -18,8 +19,8 @@ type Boot struct {
 	VCPUs       uint32
 	MemoryMiB   uint64
 	Kernel      string
-	Initrd      string       // optional
-	Image       *logv1.Image // options from the spec, such as the user's kernel arguments
+	Initrd      string               // optional
+	Image       *blixardv1.BootImage // options from the spec, such as the user's kernel arguments
 	Disks       []storage.Disk
 	NICs        []network.NIC
 	Devices     []string // PCI addresses of the host
@@ -79,8 +80,8 @@ const PCIDevices = "/sys/bus/pci/devices"
 
 // UsesQ35 reports whether a spec runs on q35. PCI passthrough makes q35 the default, because devices
 // expect a regular PCI bus.
-func UsesQ35(spec *logv1.VMSpec) bool {
-	return spec.GetMachine() == logv1.Machine_MACHINE_Q35 || spec.GetMachine() == 0 && len(spec.GetDevices()) > 0
+func UsesQ35(spec *blixardv1.VMSpec) bool {
+	return spec.GetMachine() == blixardv1.Machine_MACHINE_Q35 || spec.GetMachine() == 0 && len(spec.GetDevices()) > 0
 }
 
 // AddSteps adds the block servers, and a virtiofsd for each share, to c.

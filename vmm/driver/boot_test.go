@@ -3,13 +3,13 @@ package driver
 import (
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestDevicesMakeQ35TheDefault(t *testing.T) {
-	for want, spec := range map[bool]*logv1.VMSpec{
-		true:  {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}},
-		false: {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}, Machine: logv1.Machine_MACHINE_MICROVM},
+	for want, spec := range map[bool]*blixardv1.VMSpec{
+		true:  {Devices: []*blixardv1.DeviceRequest{{Kind: "gpu"}}},
+		false: {Devices: []*blixardv1.DeviceRequest{{Kind: "gpu"}}, Machine: blixardv1.Machine_MACHINE_MICROVM},
 	} {
 		if UsesQ35(spec) != want {
 			t.Errorf("%v is on a PC: %t", spec, !want)

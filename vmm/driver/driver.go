@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
@@ -55,7 +56,7 @@ const (
 // files for it, so its Boot has only the assignment, the instance, the directories and the interfaces.
 type Builder interface {
 	// RequiredArtifacts validates the spec and returns the artifacts to fetch.
-	RequiredArtifacts(*logv1.Assignment) ([]*logv1.Artifact, error)
+	RequiredArtifacts(*logv1.Assignment) ([]*blixardv1.ImageRef, error)
 	// BuildVM checks or builds the VM from the fetched artifacts, and writes progress to log. Only Nix
 	// returns a runner.
 	BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error)
@@ -68,7 +69,7 @@ type Restorer interface {
 	PrepareRestore(ctx context.Context, b Boot, dir string) (Command, error)
 	// MachineName describes the virtual hardware. Saved memory can be restored only with the same name
 	// and hypervisor version.
-	MachineName(*logv1.VMSpec) string
+	MachineName(*blixardv1.VMSpec) string
 }
 
 // Receiver is a driver that can start a hypervisor as a migration target.

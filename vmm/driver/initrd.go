@@ -18,7 +18,7 @@ import (
 // AddProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
 // the one in the spec, and an archive behind it. The kernel unpacks both.
 func AddProgram(a *logv1.Assignment, b *Boot) error {
-	if a.GetSpec().GetImage().GetProgram() == nil {
+	if a.GetSpec().GetBoot().GetProgram() == nil {
 		return nil
 	}
 	from, err := os.Open(b.Initrd)
@@ -64,10 +64,10 @@ func (b Boot) Identity() container.Identity {
 // programOf returns the configuration of the program that the guest's agent starts.
 func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()
-	p := spec.GetImage().GetProgram()
+	p := spec.GetBoot().GetProgram()
 	c := &container.Config{
 		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, KeepInput: p.KeepInput,
-		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs) * time.Millisecond, AwaitSecrets: len(spec.Secrets) > 0,
+		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs()) * time.Millisecond, AwaitSecrets: len(spec.Secrets) > 0,
 		WritableLayers: append([]uint64{p.WritableLayer}, p.KeptWritableLayers...),
 	}
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
@@ -81,7 +81,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly, NoCopy: v.NoCopy})
 		}
 	}
-	for _, s := range spec.Shares {
+	for _, s := range spec.AttachedShares() {
 		if s.MountPoint != "" {
 			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly, Content: s.User != ""})
 		}

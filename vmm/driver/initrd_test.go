@@ -12,6 +12,7 @@ import (
 	"github.com/cavaliergopher/cpio"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
@@ -28,12 +29,12 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := Boot{Initrd: shared, Dir: Dir{State: dir}}
-	a := &logv1.Assignment{Name: "web", Spec: &logv1.VMSpec{
-		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Program: &logv1.Program{Argv: []string{"nginx", "-g", "daemon off;"}, Env: map[string]string{"B": "2", "A": "1"}, User: "www"}}},
-		Volumes: []*logv1.VolumeMount{
+	a := &logv1.Assignment{Name: "web", Spec: &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Program: &blixardv1.Program{Argv: []string{"nginx", "-g", "daemon off;"}, Env: map[string]string{"B": "2", "A": "1"}, User: "www"}}},
+		Volumes: []*blixardv1.VolumeMount{
 			{Volume: "logs", Disk: "logs", MountPoint: "/data/logs", ReadOnly: true}, {Volume: "data", Disk: "data", MountPoint: "/data"}, {Volume: "raw", Disk: "raw"},
 		},
-		Shares: []*logv1.Share{{Tag: "www", MountPoint: "/www"}},
+		Shares: []*blixardv1.Share{{Tag: "www", MountPoint: "/www"}},
 	}}
 	if err := AddProgram(a, &b); err != nil {
 		t.Fatal(err)
@@ -70,7 +71,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 
 	// Other VMs share the initrd.
 	b = Boot{Initrd: shared}
-	if err := AddProgram(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}}, &b); err != nil || b.Initrd != shared {
+	if err := AddProgram(&logv1.Assignment{Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{}}}}, &b); err != nil || b.Initrd != shared {
 		t.Errorf("%s, %v", b.Initrd, err)
 	}
 }

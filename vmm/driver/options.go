@@ -5,13 +5,13 @@ import (
 	"strings"
 	"syscall"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
 // applyGuestOptions adds the options of a spec, which the servers have validated.
-func applyGuestOptions(c *container.Config, g *logv1.GuestOptions) {
+func applyGuestOptions(c *container.Config, g *blixardv1.GuestOptions) {
 	if g == nil {
 		return
 	}

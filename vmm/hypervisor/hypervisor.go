@@ -20,6 +20,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -71,7 +72,7 @@ const (
 
 // Kind is one kind of hypervisor.
 type Kind struct {
-	Hypervisor logv1.Hypervisor
+	Hypervisor blixardv1.Hypervisor
 	// Name is the display name. Program is the executable to look for on a host.
 	Name, Program string
 	MaxVCPUs      uint32
@@ -137,7 +138,7 @@ func Name(c logv1.Capability) string {
 }
 
 // Get returns the kind for h, or nil if h is unknown or unspecified.
-func Get(h logv1.Hypervisor) *Kind {
+func Get(h blixardv1.Hypervisor) *Kind {
 	i := slices.IndexFunc(Table, func(k Kind) bool { return k.Hypervisor == h })
 	if i < 0 {
 		return nil
@@ -146,7 +147,7 @@ func Get(h logv1.Hypervisor) *Kind {
 }
 
 // NameOf returns the display name of h, or its enum string if h is not in the table.
-func NameOf(h logv1.Hypervisor) string {
+func NameOf(h blixardv1.Hypervisor) string {
 	if k := Get(h); k != nil {
 		return k.Name
 	}

@@ -1,6 +1,9 @@
 package hypervisor
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
 
 const (
 	image       = logv1.Capability_CAPABILITY_IMAGE
@@ -30,7 +33,7 @@ const (
 // Apply reads the table, so a change here changes Apply's behaviour.
 var Table = withCapabilitySets([]Kind{
 	{
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
 		Met: "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
@@ -42,7 +45,7 @@ var Table = withCapabilitySets([]Kind{
 		},
 	},
 	{
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Name: "cloud-hypervisor", Program: "cloud-hypervisor", MaxVCPUs: 256,
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Name: "cloud-hypervisor", Program: "cloud-hypervisor", MaxVCPUs: 256,
 		Met: "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
@@ -61,7 +64,7 @@ var Table = withCapabilitySets([]Kind{
 		},
 	},
 	{
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER, Name: "Firecracker", Program: "firecracker", MaxVCPUs: 32,
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, Name: "Firecracker", Program: "firecracker", MaxVCPUs: 32,
 		Met: "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
@@ -81,7 +84,7 @@ var Table = withCapabilitySets([]Kind{
 		},
 	},
 	{
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Name: "process", MaxVCPUs: 256,
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Name: "process", MaxVCPUs: 256,
 		Met: "Linux",
 		answers: map[logv1.Capability]Answer{
 			program: Yes, emulation: Yes, powerButton: Yes, pause: Yes,

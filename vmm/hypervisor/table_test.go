@@ -5,11 +5,12 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestEveryKindIsInTheTableOnce(t *testing.T) {
-	for n := int32(1); n < int32(len(logv1.Hypervisor_name)); n++ {
-		h := logv1.Hypervisor(n)
+	for n := int32(1); n < int32(len(blixardv1.Hypervisor_name)); n++ {
+		h := blixardv1.Hypervisor(n)
 		count := 0
 		for _, k := range Table {
 			if k.Hypervisor == h {
@@ -67,7 +68,7 @@ func TestAbleListsCapableKinds(t *testing.T) {
 }
 
 func TestCapabilitiesFollowVersion(t *testing.T) {
-	fc, ch := Get(logv1.Hypervisor_HYPERVISOR_FIRECRACKER), Get(logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR)
+	fc, ch := Get(blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER), Get(blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR)
 	for _, c := range []struct {
 		kind    *Kind
 		version string

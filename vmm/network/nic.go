@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	guestboot "github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/network/links"
 )
@@ -80,7 +81,7 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
 		p := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
-		if all := a.GetSpec().GetNetworks(); i < len(all) {
+		if all := a.GetSpec().NetworkInterfaces(); i < len(all) {
 			p.Receive, p.Send = rateOf(all[i].GetReceive()), rateOf(all[i].GetSend())
 		}
 		list = append(list, p)
@@ -88,6 +89,6 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 	return list, nil
 }
 
-func rateOf(b *logv1.Bandwidth) links.Rate {
+func rateOf(b *blixardv1.Bandwidth) links.Rate {
 	return links.Rate{BytesPerSecond: b.GetBytesPerSecond(), BurstBytes: b.GetBurstBytes()}
 }

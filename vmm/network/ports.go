@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"syscall"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -19,7 +19,7 @@ import (
 
 // CheckPortsFree returns an error if a port of a flake's microvm.forwardPorts cannot be opened. The error names the
 // program that uses the port.
-func CheckPortsFree(spec *logv1.VMSpec) error {
+func CheckPortsFree(spec *blixardv1.VMSpec) error {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
 		if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("%s of its host is in use by %s: stop that program, or change microvm.forwardPorts", portText(p), portOwner(p))
@@ -31,9 +31,9 @@ func CheckPortsFree(spec *logv1.VMSpec) error {
 }
 
 // tryPort opens a port, and closes it again.
-func tryPort(p *logv1.PortForward) error {
+func tryPort(p *blixardv1.PortForward) error {
 	at := net.JoinHostPort(p.Address, strconv.FormatUint(uint64(p.HostPort), 10))
-	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		c, err := new(net.ListenConfig).ListenPacket(context.Background(), "udp4", at)
 		if err == nil {
 			err = c.Close()
@@ -47,9 +47,9 @@ func tryPort(p *logv1.PortForward) error {
 	return err
 }
 
-func portText(p *logv1.PortForward) string {
+func portText(p *blixardv1.PortForward) string {
 	protocol := "TCP"
-	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		protocol = "UDP"
 	}
 	text := fmt.Sprintf("%s port %d", protocol, p.HostPort)
@@ -59,9 +59,9 @@ func portText(p *logv1.PortForward) string {
 	return text
 }
 
-func portOwner(p *logv1.PortForward) string {
+func portOwner(p *blixardv1.PortForward) string {
 	protocol := netplan.TCP
-	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		protocol = netplan.UDP
 	}
 	return listeners.OwnerOf(protocol, netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(p.HostPort)))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // copyOrBuild copies a job's runner if it was built elsewhere, and otherwise builds it. The results
@@ -196,11 +197,11 @@ func checkRunner(path string) (hypervisor string, err error) {
 	return name, nil
 }
 
-func hypervisorNamed(name string) (logv1.Hypervisor, bool) {
-	h, ok := map[string]logv1.Hypervisor{
-		"qemu":             logv1.Hypervisor_HYPERVISOR_QEMU,
-		"cloud-hypervisor": logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
-		"firecracker":      logv1.Hypervisor_HYPERVISOR_FIRECRACKER,
+func hypervisorNamed(name string) (blixardv1.Hypervisor, bool) {
+	h, ok := map[string]blixardv1.Hypervisor{
+		"qemu":             blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		"cloud-hypervisor": blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
+		"firecracker":      blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER,
 	}[name]
 	return h, ok
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func logOf(o *Order) *bytes.Buffer {
@@ -516,8 +517,8 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 		}
 	}
 	commit("# one\n" + runnerScript)
-	files, err := nixflake.Render("cluster", nixflake.VM{Name: "web", UID: "1-7", Spec: &logv1.VMSpec{
-		Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "git+file://" + repo}}},
+	files, err := nixflake.Render("cluster", nixflake.VM{Name: "web", UID: "1-7", Spec: &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "git+file://" + repo}}},
 	}}, nixflake.Pins{})
 	if err != nil {
 		t.Fatal(err)

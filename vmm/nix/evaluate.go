@@ -16,7 +16,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Project is the result of evaluating a user's flake.
@@ -55,7 +55,7 @@ type ProjectVM struct {
 // Evaluate returns the selected VMs of a flake, or only Flake.attribute without its build inputs. open
 // opens a packed flake.
 func (b *Builder) Evaluate(
-	ctx context.Context, flake *logv1.Flake, selection Selection, open func(digest string) (io.ReadCloser, error),
+	ctx context.Context, flake *blixardv1.Flake, selection Selection, open func(digest string) (io.ReadCloser, error),
 ) (_ *Project, err error) {
 	files, err := nixflake.RenderQueries(flake)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Each input is refused by default, and works after the operator has allowed it.
@@ -65,7 +65,7 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
-	if _, err := b.Evaluate(t.Context(), &logv1.Flake{From: &logv1.Flake_Ref{Ref: internal.URL + "/flake.tar"}}, Selection{}, nil); err == nil || !strings.Contains(err.Error(), "--allow-input "+address) {
+	if _, err := b.Evaluate(t.Context(), &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: internal.URL + "/flake.tar"}}, Selection{}, nil); err == nil || !strings.Contains(err.Error(), "--allow-input "+address) {
 		t.Errorf("an internal flake: %v", err)
 	}
 	copies, _ := filepath.Glob(filepath.Join(h.store, "*", "key"))

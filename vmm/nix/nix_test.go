@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // host is a test machine with a private Nix store, and wrappers that record each Nix call.
@@ -163,9 +164,9 @@ func orderOf(t testing.TB, uid, name, flake, script string) Order {
 	}
 	sum := sha256.Sum256(packed)
 	digest := hex.EncodeToString(sum[:])
-	files, err := nixflake.Render("cluster", nixflake.VM{Name: name, UID: uid, Spec: &logv1.VMSpec{
-		Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{
-			From: &logv1.Flake_Packed{Packed: &logv1.Artifact{Digest: digest, Size: uint64(len(packed))}},
+	files, err := nixflake.Render("cluster", nixflake.VM{Name: name, UID: uid, Spec: &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
+			From: &blixardv1.Flake_Packed{Packed: &blixardv1.ImageRef{Digest: digest, SizeBytes: uint64(len(packed))}},
 		}},
 	}}, nixflake.Pins{})
 	if err != nil {
@@ -196,7 +197,7 @@ func TestBuildCachesRunner(t *testing.T) {
 	o.Log = &log
 	r := mustBuild(t, b, o)
 	t.Logf("%v\n%s", r, &log)
-	if r.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU || r.ClosureBytes == 0 {
+	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU || r.ClosureBytes == 0 {
 		t.Error(r)
 	}
 	if out, err := exec.Command(filepath.Join(r.StorePath, "bin", "microvm-run")).Output(); err != nil || string(out) != "a microVM\n" {

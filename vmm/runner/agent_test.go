@@ -11,6 +11,7 @@ import (
 	"testing/fstest"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -23,7 +24,7 @@ func testAgent(t *testing.T, r rig) {
 		t.Skip("only a real guest has an agent")
 	}
 	i, a := newInstance("c-agent", 1), r.vm("c-agent", "")
-	a.Spec.GetImage().Cmdline = "" // no ticks between the echoes of the console
+	a.Spec.GetBoot().Cmdline = "" // no ticks between the echoes of the console
 	r.checkAgent(t, i, a)
 }
 
@@ -82,7 +83,7 @@ func (r rig) checkAgent(t *testing.T, i shim.Instance, a *logv1.Assignment) {
 		if got, err := runInGuest(t.Context(), r.h, i.UID, "cat", "/tmp/copied"); got != content {
 			t.Errorf("the %s daemon reads %d of %d bytes: %v", daemon, len(got), len(content), err)
 		}
-		health := &logv1.Health{Probe: &logv1.Health_Agent{}, TimeoutMs: uint32(waitTimeout.Milliseconds())}
+		health := &blixardv1.Health{Probe: &blixardv1.Health_Agent{}, Timeout: blixardv1.Milliseconds(uint32(waitTimeout.Milliseconds()))}
 		if _, err := r.doAction(vmm.Action{Verb: vmm.Probe, Instance: i, Health: health}); err != nil {
 			t.Errorf("the health check of the %s daemon: %v", daemon, err)
 		}

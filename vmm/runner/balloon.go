@@ -33,7 +33,7 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 	if !ok || boot == 0 {
 		return errors.New("the VM has no balloon")
 	}
-	want := min(a.Assignment.GetSpec().GetMemoryMib(), boot)
+	want := min(a.Assignment.GetSpec().MemoryMiB(), boot)
 	if want == 0 {
 		return errors.New("the VM's memory size is not known")
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
@@ -356,13 +357,13 @@ func testBalloon(t *testing.T, r rig) {
 	i, a := newInstance("c-balloon", 1), r.vm("c-balloon", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")
-	boot := a.Spec.MemoryMib
+	boot := a.Spec.MemoryMiB()
 	if got := r.awaitReady(i); got.BootMiB != boot || got.MemoryMiB != boot {
 		t.Fatalf("it was started with %d of %d MiB, want %d", got.MemoryMiB, got.BootMiB, boot)
 	}
 	has := func(ask, want uint64) {
 		t.Helper()
-		a.Spec.MemoryMib = ask
+		a.Spec.MemoryBytes = ask * blixardv1.MiB
 		r.clearObservations()
 		r.resize(i, a)
 		r.awaitReport(fmt.Sprintf("%d MiB", want), i, func(v vmm.Report) bool { return v.BootMiB == boot && v.MemoryMiB == want })
@@ -379,17 +380,17 @@ func testBalloon(t *testing.T, r rig) {
 		r.must(vmm.Remove, i, nil) // another real boot would test nothing new
 		return
 	}
-	i.Attempt, a.Spec.MemoryMib = 2, boot-16 // a new attempt starts with an empty balloon
+	i.Attempt, a.Spec.MemoryBytes = 2, (boot-16)*blixardv1.MiB // a new attempt starts with an empty balloon
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "attempt=2")
 	r.awaitReport("restarted", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
-	i.Attempt, a.Spec.MemoryMib = 3, boot // a guest without a balloon driver
-	a.Spec.GetImage().Cmdline += " fake.greedy=1"
+	i.Attempt, a.Spec.MemoryBytes = 3, boot*blixardv1.MiB // a guest without a balloon driver
+	a.Spec.GetBoot().Cmdline += " fake.greedy=1"
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
-	a.Spec.MemoryMib = boot - 16
+	a.Spec.MemoryBytes = (boot - 16) * blixardv1.MiB
 	if err := r.doVerb(vmm.Balloon, i, a); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("has %d MiB", boot)) {
 		t.Errorf("what it does not give: %v", err)
 	}
@@ -428,9 +429,9 @@ func testStopWhilePaused(t *testing.T, r rig) {
 // Usage lists a VM only while it runs, and the counters grow.
 func testUsage(t *testing.T, r rig) {
 	i, a := newInstance("c-stats", 1), r.vm("c-stats", "")
-	if a.Spec.GetImage() != nil {
-		a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
-		a.Spec.GetImage().Cmdline += " blixard.note=data" // makes the guest write to the disk
+	if a.Spec.GetBoot() != nil {
+		a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
+		a.Spec.GetBoot().Cmdline += " blixard.note=data" // makes the guest write to the disk
 	}
 	if r.usageOf(i.UID) != nil {
 		t.Error("it takes something before it is there")
@@ -484,8 +485,8 @@ func (b *bench) usageOf(uid string) *Usage {
 func testOwnDisks(t *testing.T, r rig) {
 	i, a := newInstance("c-disk", 1), r.vm("c-disk", "")
 	seed := r.putArtifact([]byte(strings.Repeat("data on a disk ", 1000)))
-	a.Spec.GetImage().Disks = []*logv1.Disk{
-		{Name: "seed", Source: seed, SizeMib: 1}, {Name: "blank", SizeMib: 1 << 10, Limit: &logv1.DiskLimit{BytesPerSecond: 64 << 20, OpsPerSecond: 1000}}, {Name: "ro", Source: seed, ReadOnly: true},
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{
+		{Name: "seed", Source: seed, SizeBytes: 1 << 20}, {Name: "blank", SizeBytes: (1 << 10) * blixardv1.MiB, Limit: &blixardv1.DiskLimit{BytesPerSecond: 64 << 20, OpsPerSecond: 1000}}, {Name: "ro", Source: seed, ReadOnly: true},
 	}
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
@@ -510,8 +511,8 @@ func testOwnDisks(t *testing.T, r rig) {
 	}
 	lockAsReader(t, path("ro"))
 	i.Attempt = 2
-	a.Spec.GetImage().Disks[1].SizeMib = 2 << 10 // a disk grows, and keeps its data
-	a.Spec.GetImage().Disks[0].SizeMib = 0       // a disk never shrinks
+	a.Spec.GetBoot().Disks[1].SizeBytes = (2 << 10) * blixardv1.MiB // a disk grows, and keeps its data
+	a.Spec.GetBoot().Disks[0].SizeBytes = 0                         // a disk never shrinks
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	for name, want := range map[string]int64{"blank": 2 << 30, "seed": 1 << 20} {
@@ -559,7 +560,7 @@ func testVolumes(t *testing.T, r rig) {
 	}
 	start := func(uid string) (shim.Instance, *logv1.Assignment) {
 		i, a := newInstance(uid, 1), r.vm(uid, "")
-		a.Spec.GetImage().Cmdline += " blixard.note=raw,fixed,qcow"
+		a.Spec.GetBoot().Cmdline += " blixard.note=raw,fixed,qcow"
 		a.Volumes = list
 		r.must(vmm.Start, i, a)
 		r.awaitReady(i)
@@ -609,7 +610,7 @@ func (r rig) publishEcho(a *logv1.Assignment) string {
 		Peers:    []*logv1.Peer{{NodeId: 1, TunnelAddress: "10.210.255.1", TunnelAddress6: prefix6 + "ff"}},
 		Endpoints: []*logv1.Endpoint{{Uid: a.Uid, Name: a.Name, NodeId: 1, Interfaces: []*logv1.EndpointInterface{{
 			Network: "default", Mac: mac, Address: "10.210.0.2", Address6: prefix6 + "2",
-			Ports: []*logv1.PortForward{{Address: "127.0.0.1", HostPort: uint32(port), GuestPort: 7}},
+			Ports: []*blixardv1.PortForward{{Address: "127.0.0.1", HostPort: uint32(port), GuestPort: 7}},
 		}}}},
 	})
 	return fmt.Sprint("127.0.0.1:", port)
@@ -653,14 +654,14 @@ func testNetwork(t *testing.T, r rig) {
 	var vms []*logv1.Assignment
 	for k, uid := range []string{"c-net-a", "c-net-b"} {
 		a := r.vm(uid, "")
-		a.Spec.Networks = []*logv1.Interface{{Network: "lan"}}
+		a.Spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("lan")}}
 		a.Interfaces = []*logv1.InterfaceConfig{{
 			Mac: fmt.Sprintf("02:00:00:00:%02x:%02x", n, k), Network: "lan", Bridge: bridge, BridgeAddress: fmt.Sprintf("10.213.%d.1/24", n),
 			Address: addresses[k] + "/24", Gateway: fmt.Sprintf("10.213.%d.1", n),
 		}}
 		vms = append(vms, a)
 	}
-	vms[1].Spec.GetImage().Cmdline += " blixard.dial=" + addresses[0] + ":7"
+	vms[1].Spec.GetBoot().Cmdline += " blixard.dial=" + addresses[0] + ":7"
 	links := func(when string, want ...string) {
 		t.Helper()
 		var got []string

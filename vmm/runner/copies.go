@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
@@ -46,7 +47,7 @@ func (h *Host) startSupervisor() (err error) {
 func (h *Host) AcceptCopyStream(c *net.TCPConn) { h.servers.Accept(c) }
 
 // needsDiskFiles reports whether a hypervisor can't use the NBD socket of a block server.
-func needsDiskFiles(k logv1.Hypervisor) bool { return k != logv1.Hypervisor_HYPERVISOR_QEMU }
+func needsDiskFiles(k blixardv1.Hypervisor) bool { return k != blixardv1.Hypervisor_HYPERVISOR_QEMU }
 
 // canMountDisks reports whether block servers can show their disks as files.
 func (h *Host) canMountDisks() bool {

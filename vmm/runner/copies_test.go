@@ -65,7 +65,7 @@ func testCopies(t *testing.T, r rig) {
 	o := volumeOrder("9-1", 16, rawFormat)
 	o.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true}
 	i, a := newInstance("c-copies", 1), r.vm("c-copies", "")
-	a.Spec.GetImage().Cmdline += " blixard.note=data"
+	a.Spec.GetBoot().Cmdline += " blixard.note=data"
 	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
 	r.must(vmm.Start, i, a)
 	o = r.grant(o, openChange)
@@ -125,7 +125,7 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
 	}
 	i, a := newInstance("c-sync", 1), r.vm("c-sync", "")
-	a.Spec.GetImage().Cmdline += " blixard.count=data"
+	a.Spec.GetBoot().Cmdline += " blixard.count=data"
 	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
 	r.must(vmm.Start, i, a)
 	o = r.grant(o, openChange)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -15,7 +16,7 @@ import (
 // The fake hypervisor takes no lock of its own, like Firecracker.
 func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 1, rawFormat), Disk: "volume"}}
 	dirs := []string{b.h.paths.stateOf(b.i.UID), b.h.volumes.Dir() + "/9-1"}
 
@@ -47,7 +48,7 @@ func TestLockedOwnDiskIsNeitherReplacedNorRemoved(t *testing.T) {
 		"a hypervisor that a user has started": func(b *diskBench) { lockAsReader(b.t, b.diskFile("data")) },
 	} {
 		t.Run(writer, func(t *testing.T) {
-			b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+			b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 			b.assignDisks("data=1-5/data")
 			b.startVM()
 			b.writeMark("data")

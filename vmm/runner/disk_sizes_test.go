@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -18,7 +19,7 @@ const shortSize = 8192
 
 // startWithMarkedDisk returns a running VM that has written its disk "data" of 1 MiB.
 func startWithMarkedDisk(t *testing.T) *diskBench {
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")
@@ -92,7 +93,7 @@ func TestGrownDiskMustKeepItsNewSize(t *testing.T) {
 	t.Parallel()
 	b := startWithMarkedDisk(t)
 	b.killVM()
-	b.a.Spec.GetImage().Disks[0].SizeMib = 2
+	b.a.Spec.GetBoot().Disks[0].SizeBytes = 2 << 20
 	b.startVM()
 	b.killVM()
 
@@ -132,13 +133,13 @@ func TestSnapshotReplacesShrunkDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.killVM()
-	b.a.Spec.GetImage().Disks[0].SizeMib = 2
+	b.a.Spec.GetBoot().Disks[0].SizeBytes = 2 << 20
 	b.startVM()
 	b.killVM()
 	resizeFile(t, b.diskFile("data"), 0)
 
 	// The restored file is smaller than the disk has been, and is complete.
-	b.a.Spec.GetImage().Disks[0].SizeMib = 1
+	b.a.Spec.GetBoot().Disks[0].SizeBytes = 1 << 20
 	if err := b.restoreSnapshot("1-8"); err != nil {
 		t.Fatal(err)
 	}
@@ -171,10 +172,10 @@ func TestShrunkSnapshotIsNeitherRestoredNorSent(t *testing.T) {
 
 func TestShrunkReadOnlyDiskIsCopiedAgain(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "files", ReadOnly: true})
-	disk := b.a.Spec.GetImage().Disks[0]
-	disk.Source = b.a.Spec.GetImage().Kernel
-	disk.SizeMib = disk.Source.Size>>20 + 1
+	b := newDiskBench(t, &blixardv1.Disk{Name: "files", ReadOnly: true})
+	disk := b.a.Spec.GetBoot().Disks[0]
+	disk.Source = b.a.Spec.GetBoot().Kernel
+	disk.SizeBytes = (disk.Source.SizeBytes>>20 + 1) * blixardv1.MiB
 	b.startVM()
 	b.killVM()
 	whole, err := os.ReadFile(b.diskFile("files"))

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
@@ -53,11 +54,11 @@ func (d ownDisk) absPath(state string) string {
 }
 
 // pathOfDisk returns the ownDisk.Path of a VM's disk.
-func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
+func pathOfDisk(spec *blixardv1.VMSpec, name string) (string, error) {
 	path := filepath.Join(driver.WorkDirName, name)
 	switch {
-	case spec.GetImage() != nil:
-		return filepath.Join(storage.DisksDir, name+".raw"), storage.CheckDisk(&logv1.Disk{Name: name, SizeMib: 1})
+	case spec.GetBoot() != nil:
+		return filepath.Join(storage.DisksDir, name+".raw"), storage.CheckDisk(&blixardv1.Disk{Name: name, SizeBytes: blixardv1.MiB})
 	case filepath.IsAbs(name):
 		return name, nil
 	case name == directoryDisk && spec.GetNixos() == nil:
@@ -136,7 +137,7 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		if !had && d.TakeOver != "" && own.UID != d.Uid {
 			return fmt.Errorf("%s was not taken over yet", d.TakeOver)
 		}
-		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot provides the disk
+		restored := a.Restore != nil && a.Assignment.Spec.GetBoot() != nil // the snapshot provides the disk
 		if !had && !restored && (d.Made || own.UID == d.Uid && own.Created) {
 			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)
 			if err := v.expectDisk(d, path); err != nil {
@@ -209,9 +210,9 @@ func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
 
 // claimCopies removes read-only disks that are not complete copies of the spec's artifacts, and records the
 // digests in r. A file that may hold user data is orphaned instead.
-func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
+func (v *vm) claimCopies(spec *blixardv1.VMSpec, r *record) error {
 	r.Copies = map[string]string{}
-	for _, d := range spec.GetImage().GetDisks() {
+	for _, d := range spec.GetBoot().GetDisks() {
 		if !d.ReadOnly {
 			continue
 		}
@@ -220,7 +221,7 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 			had = v.rec.Copies[d.Name]
 		}
 		r.Copies[d.Name] = digest
-		isComplete := storage.CheckSize(file, max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))) == nil
+		isComplete := storage.CheckSize(file, max(int64(d.SizeMiB())<<20, int64(d.Source.GetSizeBytes()))) == nil
 		var err error
 		switch {
 		case !hostfs.Exists(file), had == digest && isComplete:

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -27,11 +28,11 @@ type diskBench struct {
 	a *logv1.Assignment
 }
 
-func newDiskBench(t *testing.T, disks ...*logv1.Disk) *diskBench {
+func newDiskBench(t *testing.T, disks ...*blixardv1.Disk) *diskBench {
 	t.Helper()
-	r := fakeRig(logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench(t, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR))
+	r := fakeRig(blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench(t, blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR))
 	b := &diskBench{rig: r, t: t, i: newInstance("1-5", 0), a: r.vm("1-5", "")}
-	b.a.Spec.GetImage().Disks = disks
+	b.a.Spec.GetBoot().Disks = disks
 	return b
 }
 
@@ -113,7 +114,7 @@ func (b *diskBench) orphanedDisks() map[string]*logv1.OrphanedDisk {
 // back, the VM starts.
 func TestMissingDiskFailsStart(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data")
 	if r := b.startVM(); !slices.Equal(r.Disks, []string{"1-5/data"}) || r.Arriving {
 		t.Errorf("reported %+v", r)
@@ -161,7 +162,7 @@ func TestMissingDiskFailsStart(t *testing.T) {
 // A restored cluster gives a new uid to a disk that may be outdated.
 func TestUserCanBringBackDiskThatWasSetAside(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")
@@ -183,16 +184,16 @@ func TestUserCanBringBackDiskThatWasSetAside(t *testing.T) {
 // earlier one is kept.
 func TestNewDiskHasNoOldContent(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")
 	b.killVM()
 	source := bytes.Repeat([]byte("source "), 100)
-	disk := &logv1.Disk{Name: "data", SizeMib: 1, Source: b.putArtifact(source)}
+	disk := &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20, Source: b.putArtifact(source)}
 	for i, readOnly := range []bool{false, true} {
 		disk.ReadOnly = readOnly
-		b.a.Spec.GetImage().Disks = []*logv1.Disk{disk}
+		b.a.Spec.GetBoot().Disks = []*blixardv1.Disk{disk}
 		if b.assignDisks("data=1-9/data"); readOnly {
 			b.assignDisks()
 		}
@@ -222,7 +223,7 @@ func TestNewDiskHasNoOldContent(t *testing.T) {
 // deleted, or become volumes.
 func TestRemoveKeepsDisks(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "copied", SizeMib: 1}, &logv1.Disk{Name: "only", SizeMib: 1}, &logv1.Disk{Name: "empty", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "copied", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "only", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "empty", SizeBytes: 1 << 20})
 	start := func() {
 		b.assignDisks("copied=1-5/copied", "only=1-5/only", "empty=1-5/empty")
 		b.startVM()
@@ -335,12 +336,12 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 // of the VM stay.
 func TestRestoreKeepsDisksOfOtherSpecs(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1}, &logv1.Disk{Name: "added", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "added", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data", "added=1-6/added")
 	b.startVM()
 	b.writeMark("added")
 	b.killVM()
-	b.a.Spec.GetImage().Disks = b.a.Spec.GetImage().Disks[:1]
+	b.a.Spec.GetBoot().Disks = b.a.Spec.GetBoot().Disks[:1]
 	b.assignDisks("data=1-5/data!")
 	b.startVM()
 	if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: b.i, Assignment: b.a, Snapshot: "1-8"}); err != nil {
@@ -370,7 +371,7 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run VMs as other users")
 	}
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	o := volumeOrder("1-1", 1, rawFormat)
 	b.a.Volumes = volumeMount(o, false)
 	b.a.Volumes[0].Disk = "volume"
@@ -414,7 +415,7 @@ func (b *diskBench) ownerOf(file string) uint32 {
 // A new placement on the same host reuses the disks only if its assignment sets Continues.
 func TestContinuedPlacementReusesDisks(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 )
@@ -24,17 +25,17 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		}
 		return path
 	}
-	ch, fc, q := logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.Hypervisor_HYPERVISOR_FIRECRACKER, logv1.Hypervisor_HYPERVISOR_QEMU
+	ch, fc, q := blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, blixardv1.Hypervisor_HYPERVISOR_QEMU
 	good := program("good", "echo cloud-hypervisor v53.0")
 	for _, c := range []struct {
 		name     string
-		programs map[logv1.Hypervisor]string
-		allowed  []logv1.Hypervisor
-		want     []logv1.Hypervisor
+		programs map[blixardv1.Hypervisor]string
+		allowed  []blixardv1.Hypervisor
+		want     []blixardv1.Hypervisor
 	}{
-		{"there", map[logv1.Hypervisor]string{ch: good, fc: program("fc", "echo Firecracker v1.16.1"), q: "/nowhere"}, nil, []logv1.Hypervisor{ch, fc, logv1.Hypervisor_HYPERVISOR_PROCESS}},
-		{"broken", map[logv1.Hypervisor]string{ch: program("broken", "exit 1"), fc: program("mute", "true"), q: program("hangs", "exec sleep infinity")}, nil, []logv1.Hypervisor{logv1.Hypervisor_HYPERVISOR_PROCESS}},
-		{"forbidden", map[logv1.Hypervisor]string{ch: good, fc: good, q: good}, []logv1.Hypervisor{ch}, []logv1.Hypervisor{ch}},
+		{"there", map[blixardv1.Hypervisor]string{ch: good, fc: program("fc", "echo Firecracker v1.16.1"), q: "/nowhere"}, nil, []blixardv1.Hypervisor{ch, fc, blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
+		{"broken", map[blixardv1.Hypervisor]string{ch: program("broken", "exit 1"), fc: program("mute", "true"), q: program("hangs", "exec sleep infinity")}, nil, []blixardv1.Hypervisor{blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
+		{"forbidden", map[blixardv1.Hypervisor]string{ch: good, fc: good, q: good}, []blixardv1.Hypervisor{ch}, []blixardv1.Hypervisor{ch}},
 	} {
 		if c.name == "broken" { // these programs fail with any timeout
 			firstTestTimeout = time.Second
@@ -43,7 +44,7 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
-		var got []logv1.Hypervisor
+		var got []blixardv1.Hypervisor
 		for _, h := range f.Hypervisors {
 			got = append(got, h.Hypervisor)
 			if h.Version == "" || len(h.Capabilities) == 0 || h.Kvm {
@@ -72,11 +73,11 @@ func writeScript(t *testing.T, script string) string {
 func TestTimeOutIsNotALastingFact(t *testing.T) {
 	defer func(d time.Duration) { firstTestTimeout = d }(firstTestTimeout)
 	firstTestTimeout = time.Second
-	const q = logv1.Hypervisor_HYPERVISOR_QEMU
+	const q = blixardv1.Hypervisor_HYPERVISOR_QEMU
 	for _, slow := range []string{"--version", "-M"} {
 		program := writeScript(t, `[ "$1" = `+slow+` ] && until [ -e "$0.fast" ]; do sleep 0.1; done; echo QEMU 9.0`)
 		b := newBench(t, func(c *Config) {
-			c.Programs, c.Hypervisors = map[logv1.Hypervisor]string{q: program}, []logv1.Hypervisor{q}
+			c.Programs, c.Hypervisors = map[blixardv1.Hypervisor]string{q: program}, []blixardv1.Hypervisor{q}
 		})
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Inventory }).Facts
 		if len(f.Hypervisors) != 0 || len(f.UnusableHypervisors) != 1 || !strings.Contains(f.UnusableHypervisors[0].Why, "did not answer in time") {
@@ -95,7 +96,7 @@ func TestUpgradeOfHypervisorChangesItsCapabilities(t *testing.T) {
 	t.Parallel()
 	program := writeScript(t, "echo Firecracker v1.12.1")
 	b := newBench(t, func(c *Config) {
-		c.Programs, c.Hypervisors = map[logv1.Hypervisor]string{firecrackerKind: program}, []logv1.Hypervisor{firecrackerKind}
+		c.Programs, c.Hypervisors = map[blixardv1.Hypervisor]string{firecrackerKind: program}, []blixardv1.Hypervisor{firecrackerKind}
 	})
 	awaitSnapshots := func(want bool) {
 		b.awaitObserved("Firecracker", func(o vmm.Observed) bool {

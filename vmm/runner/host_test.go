@@ -19,6 +19,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -309,11 +310,11 @@ func (b *bench) awaitConsole(uid, word string) {
 	b.t.Fatalf("no %q on the console: %s", word, b.readConsole(uid))
 }
 
-func (b *bench) putArtifact(data []byte) *logv1.Artifact {
+func (b *bench) putArtifact(data []byte) *blixardv1.ImageRef {
 	b.t.Helper()
 	sum := sha256.Sum256(data)
-	a := &logv1.Artifact{Digest: hex.EncodeToString(sum[:]), Size: uint64(len(data))}
-	if err := b.store.Put(context.Background(), bytes.NewReader(data), a.Digest, a.Size); err != nil {
+	a := &blixardv1.ImageRef{Digest: hex.EncodeToString(sum[:]), SizeBytes: uint64(len(data))}
+	if err := b.store.Put(context.Background(), bytes.NewReader(data), a.Digest, a.SizeBytes); err != nil {
 		b.t.Fatal(err)
 	}
 	return a
@@ -327,9 +328,9 @@ func newInstance(uid string, attempt uint32) shim.Instance {
 func scriptVM(uid, script string) *logv1.Assignment {
 	return &logv1.Assignment{
 		Uid: uid, Name: "vm-" + uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 7},
-		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Lease: logv1.LeaseClass_LEASE_CLASS_NONE,
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Lease: logv1.LeaseClass_LEASE_CLASS_NONE,
 		RunGeneration: 4,
-		Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{
+		Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{
 			Argv: []string{"/bin/sh", "-c", script}, Env: map[string]string{"SAY": "hello"},
 		}}},
 	}
@@ -628,9 +629,9 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, func(c *Config) { c.Fetcher = hangingFetcher{} })
 	slow := scriptVM("1-1", "")
-	slow.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	gone := &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
-	slow.Spec = &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: gone}}}
+	slow.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	gone := &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
+	slow.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: gone}}}
 	slow.Sources = []*logv1.ArtifactSource{{Artifact: gone, Addresses: []string{"hangs:1"}}}
 	if b.h.installed(slow.Hypervisor).driver == nil {
 		t.Skip("no QEMU: run scripts/setup")

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -15,14 +16,14 @@ import (
 )
 
 const (
-	cloudKind       = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
-	firecrackerKind = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	cloudKind       = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	firecrackerKind = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 )
 
 func TestHypervisorExitCodesAreExplained(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		kind         logv1.Hypervisor
+		kind         blixardv1.Hypervisor
 		word, reason string
 		code         int32
 		says         string
@@ -47,10 +48,10 @@ func TestHypervisorExitCodesAreExplained(t *testing.T) {
 	}
 }
 
-func (b *bench) fakeVM(kind logv1.Hypervisor, uid, cmdline string) *logv1.Assignment {
+func (b *bench) fakeVM(kind blixardv1.Hypervisor, uid, cmdline string) *logv1.Assignment {
 	a := scriptVM(uid, "")
 	a.Hypervisor = kind
-	a.Spec = &logv1.VMSpec{MemoryMib: 128, Vcpus: 1, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
+	a.Spec = &blixardv1.VMSpec{MemoryBytes: 128 << 20, Vcpus: 1, Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
 		Kernel: b.putArtifact([]byte("\x7fELF, and the rest is of no importance")), Cmdline: cmdline,
 	}}}
 	return a
@@ -71,7 +72,7 @@ func TestFirecrackerConfigErrorIsReported(t *testing.T) {
 // Requests to an API that never responds fail, and Kill still works.
 func TestHungAPITimesOut(t *testing.T) {
 	t.Parallel()
-	for _, kind := range []logv1.Hypervisor{cloudKind, firecrackerKind} {
+	for _, kind := range []blixardv1.Hypervisor{cloudKind, firecrackerKind} {
 		b := fakeBench(t, kind)
 		i := newInstance("1-1", 1)
 		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, "fake.mute=1"))
@@ -89,7 +90,7 @@ func TestHungAPITimesOut(t *testing.T) {
 // An unknown request ends the fake, so no test can pass with one.
 func TestFakeRejectsUnknownRequests(t *testing.T) {
 	t.Parallel()
-	for kind, call := range map[logv1.Hypervisor][2]string{
+	for kind, call := range map[blixardv1.Hypervisor][2]string{
 		cloudKind: {"PUT", "/api/v1/vm.boot"}, firecrackerKind: {"PUT", "/mmds"},
 	} {
 		b := fakeBench(t, kind)

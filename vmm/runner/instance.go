@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
@@ -152,7 +152,7 @@ func (v *vm) watchInstance() {
 
 // onGuestState handles a state that the hypervisor reported for a live guest.
 func (v *vm) onGuestState(s driver.State) {
-	if !v.ready && v.shim != nil && v.rec.Nix == nil && v.rec.Hypervisor != logv1.Hypervisor_HYPERVISOR_PROCESS {
+	if !v.ready && v.shim != nil && v.rec.Nix == nil && v.rec.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_PROCESS {
 		v.h.warnIfError("the kernel arguments of a VM stay visible in ps", eraseKernelArgs(v.shim.Hello().VM))
 	}
 	switch {

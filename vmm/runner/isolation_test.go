@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -119,8 +119,8 @@ func TestDiskLimitThrottlesReads(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	b := newGuestBench(t)
 	a, i := b.imageVM("1-5", "blixard.tick=1s"), newInstance("1-5", 1)
-	a.Spec.GetImage().Disks = []*logv1.Disk{
-		{Name: "free", SizeMib: 6}, {Name: "bytes", SizeMib: 6, Limit: &logv1.DiskLimit{BytesPerSecond: 2 << 20}},
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{
+		{Name: "free", SizeBytes: 6 << 20}, {Name: "bytes", SizeBytes: 6 << 20, Limit: &blixardv1.DiskLimit{BytesPerSecond: 2 << 20}},
 	}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -56,11 +57,11 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 }
 
 // jailBench runs the fake Firecracker in the fake jailer.
-func jailBench(t *testing.T, h logv1.Hypervisor) *bench {
+func jailBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	t.Helper()
 	firecracker, jailer := fakeJail(t)
 	return newBench(t, func(c *Config) {
-		c.Programs, c.Jailer = map[logv1.Hypervisor]string{h: firecracker}, jailer
+		c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: firecracker}, jailer
 	})
 }
 
@@ -76,7 +77,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		t.Errorf("facts %v", f.Isolation)
 	}
 	a, i := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "vol"}}
 	mounts := b.ownMounts()
 	b.must(vmm.Start, i, a)
@@ -208,7 +209,7 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 		t.Run(c.why, func(t *testing.T) {
 			cfg := base
 			cfg.HostID, cfg.Users, cfg.Jailer = "2", c.users, c.jailer
-			cfg.Programs = map[logv1.Hypervisor]string{firecrackerKind: c.program}
+			cfg.Programs = map[blixardv1.Hypervisor]string{firecrackerKind: c.program}
 			facts := make(chan *logv1.HostFacts, 1)
 			cfg.Observe = func(o vmm.Observed) {
 				if o.Inventory {
@@ -233,7 +234,7 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 	}
 	t.Run("none in PATH", func(t *testing.T) {
 		t.Setenv("PATH", t.TempDir())
-		b := newBench(t, func(c *Config) { c.Programs = map[logv1.Hypervisor]string{firecrackerKind: firecracker} })
+		b := newBench(t, func(c *Config) { c.Programs = map[blixardv1.Hypervisor]string{firecrackerKind: firecracker} })
 		f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts
 		if b.h.installed(firecrackerKind).jailer != nil || !strings.Contains(f.Isolation.JailerWhy, "executable file not found") {
 			t.Errorf("facts %v", f.Isolation)
@@ -295,7 +296,7 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 		b.cfg.Jailer = c.taken
 		b.reopenHost()
 		i, a := newInstance(c.uid, 1), b.fakeVM(firecrackerKind, c.uid, "blixard.tick=20ms")
-		a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
+		a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 		b.must(vmm.Start, i, a)
 		b.awaitReady(i)
 		b.awaitConsole(c.uid, "tick 5 ")

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -18,7 +19,7 @@ import (
 
 // withDisk gives a VM a disk of its own, on which its guest counts.
 func withDisk(a *logv1.Assignment) {
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 64}}
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 64 << 20}}
 }
 
 const countsOnDisk = "blixard.tick=20ms blixard.count=data"
@@ -181,7 +182,7 @@ func (r *migrationFixture) checkAdmission() {
 	i := shim.Instance{UID: migratingUID, Generation: 1, Index: r.index, Attempt: 1}
 	a := proto.CloneOf(r.a)
 	a.Incarnation.Index = r.index
-	a.Spec.GetImage().Disks[0].SizeMib = 1 << 30
+	a.Spec.GetBoot().Disks[0].SizeBytes = (1 << 30) * blixardv1.MiB
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	if err := r.to.doVerb(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		r.t.Errorf("it has room for all of that: %v", err)

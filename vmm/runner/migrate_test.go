@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/migrate"
@@ -70,13 +71,13 @@ const (
 func newMigrationFixture(t testing.TB, cmdline string, change ...func(*logv1.Assignment)) *migrationFixture {
 	t.Helper()
 	r := &migrationFixture{t: t, from: newGuestBench(t), to: newGuestBench(t), source: newInstance(migratingUID, 1), index: 100}
-	image := r.from.imageVM(migratingUID, cmdline).Spec.GetImage()
-	for _, a := range []*logv1.Artifact{image.Kernel, image.Initrd} {
+	image := r.from.imageVM(migratingUID, cmdline).Spec.GetBoot()
+	for _, a := range []*blixardv1.ImageRef{image.Kernel, image.Initrd} {
 		f, err := r.from.store.Open(t.Context(), a.Digest)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := r.to.store.Put(t.Context(), f, a.Digest, a.Size); err != nil {
+		if err := r.to.store.Put(t.Context(), f, a.Digest, a.SizeBytes); err != nil {
 			t.Fatal(err)
 		}
 		f.Close()
@@ -479,10 +480,10 @@ func TestQ35GuestMigrates(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms", func(a *logv1.Assignment) {
-		a.Spec.Machine = logv1.Machine_MACHINE_Q35
-		a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
+		a.Spec.Machine = blixardv1.Machine_MACHINE_Q35
+		a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 	})
-	r.a.Spec.Machine = logv1.Machine_MACHINE_MICROVM
+	r.a.Spec.Machine = blixardv1.Machine_MACHINE_MICROVM
 	target := r.startTarget()
 	r.startSend()
 	if p := r.awaitOutcome(); p.HandedOver != 0 || !strings.Contains(p.Outgoing.Message, "machines differ") {
@@ -490,7 +491,7 @@ func TestQ35GuestMigrates(t *testing.T) {
 	}
 	awaitProgress(r.from)
 	r.removeTarget(target)
-	r.a.Spec.Machine = logv1.Machine_MACHINE_Q35
+	r.a.Spec.Machine = blixardv1.Machine_MACHINE_Q35
 	target = r.startTarget()
 	r.startSend()
 	r.finishMigration(target)
@@ -515,8 +516,8 @@ func TestPausedGuestMigrates(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
-	less, boot := proto.CloneOf(r.a), r.a.Spec.MemoryMib
-	less.Spec.MemoryMib -= 16
+	less, boot := proto.CloneOf(r.a), r.a.Spec.MemoryMiB()
+	less.Spec.MemoryBytes -= 16 << 20
 	has := func(b guestBench, i shim.Instance) {
 		t.Helper()
 		b.resize(i, less)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network"
@@ -136,7 +137,7 @@ func (v *vm) nicsOf(a *logv1.Assignment) ([]network.NIC, error) {
 		switch {
 		case n.GuestConfig.Network == "" || v.h.networkMode == modeRoot:
 			nics[i].Tap = v.h.links.Tap(v.uid, i)
-		case a.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU, a.Hypervisor == 0: // only its build shows the hypervisor of a runner
+		case a.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU, a.Hypervisor == 0: // only its build shows the hypervisor of a runner
 			nics[i].Socket = v.dirWithUser().SocketPath(driver.NetworkSocket(i))
 		default:
 			return nil, fmt.Errorf("without root, only QEMU can join the network %s", n.GuestConfig.Network)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -20,7 +20,7 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
 	s.script["share/microvm/virtiofs/journal/source"], s.script["share/microvm/virtiofs/data/source"] = allowed+"/web/journal", "./data"
 	a, attempt := flakeVM("1-1", 1), uint32(0)
-	a.Spec.GetFlake().Config = &logv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}}
+	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}}
 	run := func() (vmm.Done, error) {
 		attempt++
 		i := newInstance("1-1", attempt)
@@ -96,7 +96,7 @@ func TestNixHypervisorOpensAllowedBlockDevice(t *testing.T) {
 	}
 	s.script = map[string]string{"microvm-run": "echo $(id -u) reads $(head -n 1 <>" + device + ")"}
 	a, i := flakeVM("1-1", 1), newInstance("1-1", 1)
-	a.Spec.GetFlake().Config = &logv1.MicrovmConfig{HostPaths: []string{device}, HostVolumes: []string{device}}
+	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostPaths: []string{device}, HostVolumes: []string{device}}
 	b.buildRunner(i, a)
 	b.must(vmm.Start, i, a)
 	b.awaitConsole("1-1", "65534 reads content")

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
@@ -68,7 +69,7 @@ func (s *fakeNix) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error)
 		s.held[o.UID] = map[string]bool{}
 	}
 	s.held[o.UID][path] = true
-	return &logv1.Runner{StorePath: path, ClosureBytes: 1000, Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}, nil
+	return &logv1.Runner{StorePath: path, ClosureBytes: 1000, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}, nil
 }
 
 func (s *fakeNix) writeRunner(path string) {
@@ -183,9 +184,9 @@ func nixBench(t *testing.T) (*bench, *fakeNix) {
 func flakeVM(uid string, generation uint32) *logv1.Assignment {
 	return &logv1.Assignment{
 		Uid: uid, Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, RunGeneration: 1, SpecGeneration: generation,
-		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
-		Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{
-			From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: fmt.Sprint("v", generation)}}},
+		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
+		Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
+			From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: fmt.Sprint("v", generation)}}},
 	}
 }
 
@@ -586,11 +587,11 @@ func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	s.useDefaultScripts("/nowhere/tap")
 	nixos := func(path, source string) *logv1.Assignment {
 		a := flakeVM("1-1", 1)
-		n := &logv1.Nixos{Volumes: []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: path, SizeMib: 20}}}}}
+		n := &blixardv1.Nixos{Disks: []*blixardv1.NixosDisk{{Path: path, SizeBytes: 20 << 20}}}
+		a.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: n}}
 		if source != "" {
-			n.Shares = []*logv1.Share{{Tag: "t", Source: source, MountPoint: "/mnt"}}
+			a.Spec.Shares = []*blixardv1.Share{{Tag: "t", Source: source, MountPoint: "/mnt"}}
 		}
-		a.Spec = &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: n}}
 		return a
 	}
 	i := newInstance("1-1", 1)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -35,13 +36,13 @@ func testPowerCut(t *testing.T, r rig) {
 
 	i, a := newInstance("c-cut", 1), r.vm("c-cut", "")
 	disks := []string{"own", "raw"}
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "own", SizeMib: 16}}
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "own", SizeBytes: 16 << 20}}
 	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"}}
 	if r.kind.Answer(logv1.Capability_CAPABILITY_QCOW2) == hypervisor.Yes {
 		disks = append(disks, "qcow")
 		a.Volumes = append(a.Volumes, &logv1.VolumeConfig{Volume: volumeOrder("9-2", 16, qcow2Format), Disk: "qcow"})
 	}
-	a.Spec.GetImage().Cmdline += " blixard.note=" + strings.Join(disks, ",")
+	a.Spec.GetBoot().Cmdline += " blixard.note=" + strings.Join(disks, ",")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")
 	r.h.Close()

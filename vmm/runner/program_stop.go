@@ -13,7 +13,7 @@ const stopProgramTimeout = 5 * time.Second
 
 // stopProgram passes the grace period of a Stop to the agent, which otherwise uses that of its start.
 func stopProgram(ctx context.Context, v *vm, a vmm.Action) {
-	if a.StopOrder == nil || a.Assignment.GetSpec().GetImage().GetProgram() == nil {
+	if a.StopOrder == nil || a.Assignment.GetSpec().GetBoot().GetProgram() == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, stopProgramTimeout)

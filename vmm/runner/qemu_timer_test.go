@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -19,7 +19,7 @@ func TestGuestWithoutTimerIsReset(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	b := newGuestBench(t)
-	if b.h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine().KVM {
+	if b.h.installed(blixardv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine().KVM {
 		t.Skip("with KVM Linux needs to measure nothing")
 	}
 	for try := uint64(1); try <= 3; try++ {

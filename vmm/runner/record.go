@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/boot"
@@ -22,10 +23,10 @@ import (
 // record is the content of instance.json: the facts about an instance that its lock and shim do not
 // provide. The record is written before anything else of the instance is created.
 type record struct {
-	Version       int              `json:"version"`
-	Instance      shim.Instance    `json:"instance"`
-	RunGeneration uint32           `json:"runGeneration"`
-	Hypervisor    logv1.Hypervisor `json:"hypervisor"`
+	Version       int                  `json:"version"`
+	Instance      shim.Instance        `json:"instance"`
+	RunGeneration uint32               `json:"runGeneration"`
+	Hypervisor    blixardv1.Hypervisor `json:"hypervisor"`
 	// SpecGeneration identifies the spec that the instance was started with.
 	SpecGeneration uint32       `json:"specGeneration,omitempty"`
 	Lease          leaseBinding `json:"bound"`
@@ -188,8 +189,8 @@ type startValues struct {
 	// StopGraceMs is the grace period of the spec, for a shutdown without the cluster.
 	StopGraceMs uint32 `json:"stopGraceMs,omitempty"`
 	// Secrets has the names and places of the spec's secrets. SecretsDue is set until the agent has confirmed them.
-	Secrets    []*logv1.SecretMount `json:"secrets,omitempty"`
-	SecretsDue bool                 `json:"secretsDue,omitempty"`
+	Secrets    []*blixardv1.SecretMount `json:"secrets,omitempty"`
+	SecretsDue bool                     `json:"secretsDue,omitempty"`
 	// Resumed is set if the guest continues from saved or migrated memory.
 	Resumed bool `json:"resumed,omitempty"`
 }

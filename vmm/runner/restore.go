@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
@@ -99,7 +100,7 @@ func (m images) restoreVolumes(ctx context.Context, state, snapshot string, a *l
 		store = nil
 	}
 	var own []*logv1.VolumeConfig
-	for _, d := range a.GetSpec().GetImage().GetDisks() {
+	for _, d := range a.GetSpec().GetBoot().GetDisks() {
 		if i := slices.IndexFunc(a.Volumes, func(v *logv1.VolumeConfig) bool { return v.Own && v.Disk == d.Name }); i >= 0 {
 			if err := m.volumes.CreateOwn(ctx, store, state, d, a.Volumes[i]); err != nil {
 				return nil, err
@@ -213,8 +214,8 @@ func (h *Host) checkRestorable(m *storage.Manifest) error {
 	}
 	var machines []string // the machine names that this host supports
 	if r, ok := d.(driver.Restorer); ok {
-		for _, t := range []logv1.Machine{logv1.Machine_MACHINE_MICROVM, logv1.Machine_MACHINE_Q35} {
-			machines = append(machines, r.MachineName(&logv1.VMSpec{Machine: t}))
+		for _, t := range []blixardv1.Machine{blixardv1.Machine_MACHINE_MICROVM, blixardv1.Machine_MACHINE_Q35} {
+			machines = append(machines, r.MachineName(&blixardv1.VMSpec{Machine: t}))
 		}
 	}
 	return checkCompatible(m, d, m.Hypervisor, h.installed(m.Hypervisor).version, slices.Compact(machines)...)
@@ -222,7 +223,7 @@ func (h *Host) checkRestorable(m *storage.Manifest) error {
 
 // checkCompatible returns an error unless the driver can restore the snapshot's memory on one of the
 // machines.
-func checkCompatible(m *storage.Manifest, d driver.Driver, h logv1.Hypervisor, version string, machines ...string) error {
+func checkCompatible(m *storage.Manifest, d driver.Driver, h blixardv1.Hypervisor, version string, machines ...string) error {
 	if _, ok := d.(driver.Restorer); !ok || m.Hypervisor != h || m.Version != version || !slices.Contains(machines, m.Machine) {
 		return fmt.Errorf("the snapshot was taken by %s on %s, and this host has %s on %s", m.Version, m.Machine, version, strings.Join(machines, " or "))
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -21,7 +22,7 @@ import (
 func processRig(t *testing.T) rig {
 	const script = `trap '%s' TERM; echo "up name=$BLIXARD_NAME uid=$BLIXARD_UID attempt=$BLIXARD_ATTEMPT"; %s; n=0; while :; do n=$((n+1)); echo "tick $n "; sleep 0.05; done`
 	return rig{
-		bench: newBench(t), kind: hypervisor.Get(logv1.Hypervisor_HYPERVISOR_PROCESS), button: "power button",
+		bench: newBench(t), kind: hypervisor.Get(blixardv1.Hypervisor_HYPERVISOR_PROCESS), button: "power button",
 		vm: func(uid, behave string) *logv1.Assignment {
 			onTerm, first := `echo "power button, shutting down"; exit 0`, ":"
 			switch word, code, _ := strings.Cut(behave, "="); word {
@@ -39,9 +40,9 @@ func processRig(t *testing.T) rig {
 func qemuRig(t *testing.T) rig {
 	b := newGuestBench(t)
 	return rig{
-		bench: b.bench, kind: hypervisor.Get(logv1.Hypervisor_HYPERVISOR_QEMU), button: "power button",
+		bench: b.bench, kind: hypervisor.Get(blixardv1.Hypervisor_HYPERVISOR_QEMU), button: "power button",
 		socket: driver.QMPSocket, hasDiskStats: true, agent: true, real: true,
-		vm: b.tickingVM(logv1.Hypervisor_HYPERVISOR_QEMU),
+		vm: b.tickingVM(blixardv1.Hypervisor_HYPERVISOR_QEMU),
 		exits: map[string]vmm.Exit{
 			"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7},
 			"panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
@@ -55,7 +56,7 @@ func q35Rig(t *testing.T) rig {
 	vm := r.vm
 	r.vm = func(uid, behave string) *logv1.Assignment {
 		a := vm(uid, behave)
-		a.Spec.Machine = logv1.Machine_MACHINE_Q35
+		a.Spec.Machine = blixardv1.Machine_MACHINE_Q35
 		return a
 	}
 	maps.DeleteFunc(r.exits, func(behave string, _ vmm.Exit) bool { return behave != "reboot" })
@@ -72,16 +73,16 @@ func jailedRig(t *testing.T) rig {
 	return fakeRig(firecrackerKind, jailBench(t, firecrackerKind))
 }
 
-func fakeRig(h logv1.Hypervisor, b *bench) rig {
+func fakeRig(h blixardv1.Hypervisor, b *bench) rig {
 	return httpRig(h, guestBench{b, b.putArtifact([]byte("\x7fELF, and the rest is of no importance")), b.putArtifact([]byte("an initrd"))})
 }
 
 // realRig runs real guests under a hypervisor of BLIXARD_VMMS.
-func realRig(h logv1.Hypervisor, jailer string) func(*testing.T) rig {
+func realRig(h blixardv1.Hypervisor, jailer string) func(*testing.T) rig {
 	return func(t *testing.T) rig {
 		r := httpRig(h, newGuestBench(t, func(c *Config) {
-			c.Hypervisors, c.Jailer = []logv1.Hypervisor{h}, jailer
-			c.Programs = map[logv1.Hypervisor]string{h: vmmPath(hypervisor.Get(h).Program)}
+			c.Hypervisors, c.Jailer = []blixardv1.Hypervisor{h}, jailer
+			c.Programs = map[blixardv1.Hypervisor]string{h: vmmPath(hypervisor.Get(h).Program)}
 		}))
 		r.real, r.agent = true, true
 		return r
@@ -89,7 +90,7 @@ func realRig(h logv1.Hypervisor, jailer string) func(*testing.T) rig {
 }
 
 // httpRig returns the rig of cloud-hypervisor or Firecracker.
-func httpRig(h logv1.Hypervisor, b guestBench) rig {
+func httpRig(h blixardv1.Hypervisor, b guestBench) rig {
 	r := rig{
 		bench: b.bench, kind: hypervisor.Get(h), button: "power button", socket: driver.APISocket, hasDiskStats: h == cloudKind, vm: b.tickingVM(h),
 		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted}},
@@ -101,7 +102,7 @@ func httpRig(h logv1.Hypervisor, b guestBench) rig {
 }
 
 // tickingVM returns a value for rig.vm.
-func (b guestBench) tickingVM(h logv1.Hypervisor) func(uid, behave string) *logv1.Assignment {
+func (b guestBench) tickingVM(h blixardv1.Hypervisor) func(uid, behave string) *logv1.Assignment {
 	return func(uid, behave string) *logv1.Assignment {
 		cmdline := "blixard.tick=50ms"
 		if behave != "" {
@@ -144,7 +145,7 @@ func skipWithoutVMMs(t *testing.T, programs []string) {
 func testKVM() kvm.Use { return cmp.Or(kvm.Use(os.Getenv("BLIXARD_KVM")), kvm.No) }
 
 // fakeBench uses the test binary as the hypervisor: see package fakevmm.
-func fakeBench(t *testing.T, h logv1.Hypervisor) *bench {
+func fakeBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -154,7 +155,7 @@ func fakeBench(t *testing.T, h logv1.Hypervisor) *bench {
 	if err := os.Link(self, fake); err != nil { // a symlink would lead through directories that other users cannot enter
 		t.Fatal(err)
 	}
-	b := newBench(t, func(c *Config) { c.Programs, c.Jailer = map[logv1.Hypervisor]string{h: fake}, noJailer })
+	b := newBench(t, func(c *Config) { c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: fake}, noJailer })
 	if b.h.installed(h).driver == nil {
 		t.Fatal("the host has not found the fake")
 	}

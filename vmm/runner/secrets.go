@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 )
 
 // prefetchSecrets gets missing values in the background, so that a later start needs no server.
-func prefetchSecrets(v *vm, mounts []*logv1.SecretMount) {
+func prefetchSecrets(v *vm, mounts []*blixardv1.SecretMount) {
 	if len(mounts) > 0 && v.rec != nil {
 		v.h.workers.Go(func() { _, _ = v.secrets.Get(v.h.ctx, mounts) }) // a start reports the error
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -33,12 +34,12 @@ func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*storage
 			t.Fatal(err)
 		}
 	}
-	const k = logv1.Hypervisor_HYPERVISOR_QEMU
+	const k = blixardv1.Hypervisor_HYPERVISOR_QEMU
 	d, err := b.h.hypervisorDriver(k)
 	if err != nil {
 		t.Skip(err)
 	}
-	m := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.installed(k).version, Machine: d.(driver.Restorer).MachineName(&logv1.VMSpec{}), TSC: d.(driver.TSCReporter).TSCFrequency()}
+	m := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.installed(k).version, Machine: d.(driver.Restorer).MachineName(&blixardv1.VMSpec{}), TSC: d.(driver.TSCReporter).TSCFrequency()}
 	change(m)
 	if err := m.Seal(t.Context(), dir); err != nil {
 		t.Fatal(err)
@@ -118,7 +119,7 @@ func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 		"its clock":    func(m *storage.Manifest) { m.TSC = "tsc=5" },
 	} {
 		r.writeFakeSnapshot(t, "1-50", change)
-		if d, _ := r.h.hypervisorDriver(logv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(driver.TSCReporter).TSCFrequency() == "" {
+		if d, _ := r.h.hypervisorDriver(blixardv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(driver.TSCReporter).TSCFrequency() == "" {
 			continue // under KVM, the TSC frequency is irrelevant
 		}
 		parts := r.partsOf(t, "1-50")

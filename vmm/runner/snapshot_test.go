@@ -14,6 +14,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
@@ -28,7 +29,7 @@ import (
 // from that moment. The restore happens once: after a later crash, the VM boots with its newer data.
 func testSnapshot(t *testing.T, r rig) {
 	i, a := newInstance("c-snap", 1), r.vm("c-snap", "")
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
@@ -40,7 +41,7 @@ func testSnapshot(t *testing.T, r rig) {
 		t.Fatal(done.Image, err)
 	}
 	t.Logf("%d KiB, paused %d ms", done.Image.SizeBytes>>10, done.Image.PausedMs)
-	if size := hostfs.Usage(r.h.snapshots.Dir("1-50")); size >= int64(a.Spec.MemoryMib)<<20 {
+	if size := hostfs.Usage(r.h.snapshots.Dir("1-50")); size >= int64(a.Spec.MemoryMiB())<<20 {
 		t.Errorf("the snapshot uses %d MiB: it has the pages of zeros", size>>20)
 	}
 	taken := r.lastTick(i.UID)
@@ -101,7 +102,7 @@ func testSnapshot(t *testing.T, r rig) {
 	clone := func(uid string, memory bool) shim.Instance {
 		t.Helper()
 		c, b := newInstance(uid, 1), r.vm(uid, "")
-		b.Spec.GetImage().Disks, b.Paused = a.Spec.GetImage().Disks, memory
+		b.Spec.GetBoot().Disks, b.Paused = a.Spec.GetBoot().Disks, memory
 		if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: c, Assignment: b, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 65, Memory: memory, Clone: true}}); err != nil {
 			t.Fatal(err)
 		}
@@ -308,7 +309,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 		t.Run(s.name, func(t *testing.T) {
 			r := s.rig(t)
 			i, a := newInstance("1-1", 1), r.vm("1-1", "")
-			a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
+			a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 			r.must(vmm.Start, i, a)
 			r.awaitConsole(i.UID, "tick 2 ")
 			if err := r.takeSnapshot(i, a); err != nil {
@@ -388,8 +389,8 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			}
 			start := func(uid, word string) (shim.Instance, *logv1.Assignment) {
 				i, a := newInstance(uid, 1), r.vm(uid, "")
-				a.Spec.GetImage().Cmdline += " " + word
-				a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
+				a.Spec.GetBoot().Cmdline += " " + word
+				a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 				r.must(vmm.Start, i, a)
 				r.awaitReady(i)
 				r.awaitConsole(i.UID, "tick 1 ")
@@ -453,20 +454,20 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 	t.Parallel()
 	r := cloudRig(t)
-	disks := func(names ...string) (list []*logv1.Disk) {
+	disks := func(names ...string) (list []*blixardv1.Disk) {
 		for _, n := range names {
-			list = append(list, &logv1.Disk{Name: n, SizeMib: 8})
+			list = append(list, &blixardv1.Disk{Name: n, SizeBytes: 8 << 20})
 		}
 		return list
 	}
 	i, a := newInstance("1-1", 1), r.vm("1-1", "")
-	a.Spec.GetImage().Disks = disks("data", "old")
+	a.Spec.GetBoot().Disks = disks("data", "old")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.writeDiskWord(i.UID, "kept")
 	b := r.vm("1-1", "")
-	b.Spec.GetImage().Disks = disks("new")
+	b.Spec.GetBoot().Disks = disks("new")
 	b.SpecGeneration = 2
 	if err := r.takeSnapshot(i, b); err != nil {
 		t.Fatal(err)

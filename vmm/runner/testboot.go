@@ -3,7 +3,7 @@ package runner
 import (
 	"context"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/shim"
@@ -25,7 +25,7 @@ func testUser(h *Host, program string) *shim.User {
 
 func testMachine(h *Host) qemu.Machine {
 	if h != nil {
-		if q, ok := h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
+		if q, ok := h.installed(blixardv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
 			return q.Machine()
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -22,7 +23,7 @@ type tools struct {
 	since       time.Time // of the first test
 	kvm         kvm.Result
 	kvmRetry    time.Time // when to probe an unusable KVM again
-	hypervisors map[logv1.Hypervisor]installedHypervisor
+	hypervisors map[blixardv1.Hypervisor]installedHypervisor
 	virtiofsd   *virtiofsd // without a program if sharesErr is set
 	sharesErr   error
 	bridgesErr  error
@@ -51,7 +52,7 @@ func (i installedHypervisor) isReplaced() bool {
 // areDoubtfulFor reports whether another test could change how a VM starts.
 func (t *tools) areDoubtfulFor(a *logv1.Assignment, use kvm.Use) bool {
 	found := t.hypervisors[a.GetHypervisor()]
-	return found.err != nil || found.isReplaced() || len(a.GetSpec().GetShares()) > 0 && t.sharesErr != nil || t.isKVMDoubtful(use)
+	return found.err != nil || found.isReplaced() || len(a.GetSpec().AttachedShares()) > 0 && t.sharesErr != nil || t.isKVMDoubtful(use)
 }
 
 // isKVMDoubtful reports whether a failed test of KVM should be repeated now.
@@ -113,7 +114,7 @@ func (h *Host) findTools(timeout time.Duration) *tools {
 		}
 		h.logIfNew("this host can't share directories with VMs of images", old.sharesErr, t.sharesErr)
 	}
-	t.hypervisors = map[logv1.Hypervisor]installedHypervisor{}
+	t.hypervisors = map[blixardv1.Hypervisor]installedHypervisor{}
 	for _, k := range hypervisor.Table {
 		found := old.hypervisors[k.Hypervisor]
 		if h.cfg.allowsHypervisor(k.Hypervisor) && (found.driver == nil || found.isReplaced() || found.jailerWhy != "" || t.kvm != old.kvm) {
@@ -160,7 +161,7 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 		f.SharesWhy = t.sharesErr.Error()
 	}
 	f.Bridges = t.bridgesErr == nil
-	fc := t.hypervisors[logv1.Hypervisor_HYPERVISOR_FIRECRACKER]
+	fc := t.hypervisors[blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER]
 	if f.Isolation.Jailer, f.Isolation.JailerWhy = "", fc.jailerWhy; fc.jailer != nil {
 		f.Isolation.Jailer = fc.jailer.Version
 	}
@@ -169,7 +170,7 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 		switch found := t.hypervisors[k.Hypervisor]; {
 		case found.err != nil && !errors.Is(found.err, errNotInstalled):
 			f.UnusableHypervisors = append(f.UnusableHypervisors, &logv1.UnusableHypervisor{Hypervisor: k.Hypervisor, Why: found.err.Error()})
-		case found.driver == nil, h.cfg.DenyProcess && k.Hypervisor == logv1.Hypervisor_HYPERVISOR_PROCESS:
+		case found.driver == nil, h.cfg.DenyProcess && k.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_PROCESS:
 		default:
 			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{
 				Hypervisor: k.Hypervisor, Version: found.version, Kvm: t.kvm.Usable && k.Program != "",
@@ -187,6 +188,6 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 func (h *Host) hasKVM() bool { return h.tools.Load().kvm.Usable }
 
 // installed returns the result of the last test of a hypervisor.
-func (h *Host) installed(k logv1.Hypervisor) installedHypervisor {
+func (h *Host) installed(k blixardv1.Hypervisor) installedHypervisor {
 	return h.tools.Load().hypervisors[k]
 }

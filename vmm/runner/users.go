@@ -77,7 +77,7 @@ func (h *Host) withAccess(u shim.User, program string, taps bool) *shim.User {
 // userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix
 // VMs have the microvm user, plain programs run as the daemon, and PCI passthrough needs root.
 func (v *vm) userFor(a *logv1.Assignment, previous *shim.User) (*shim.User, error) {
-	if v.h.users == nil || a.GetSpec().GetImage() == nil || len(a.GetSpec().GetDevices()) > 0 {
+	if v.h.users == nil || a.GetSpec().GetBoot() == nil || len(a.GetSpec().GetDevices()) > 0 {
 		return nil, nil
 	}
 	return v.h.users.Assign(v.uid, previous)
@@ -145,7 +145,7 @@ func (v *vm) grantFileAccess(a vmm.Action, c driver.Command) error {
 		}
 	}
 	// Read-only files, which other VMs may also use.
-	image := a.Assignment.GetSpec().GetImage()
+	image := a.Assignment.GetSpec().GetBoot()
 	for _, artifact := range append(bootspec.KernelFiles(bootspec.KernelOf(image)), bootspec.RootOf(image).GetSource()) {
 		if artifact == nil {
 			continue

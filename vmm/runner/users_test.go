@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/isolate"
@@ -59,7 +59,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.cfg.Users = ""
 	b.reopenHost()
 	a, i := b.imageVM("1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	if uid := hypervisorUser(t, b.h.paths.runOf("1-5")); uid != 0 {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/artifact"
@@ -320,7 +321,7 @@ func (v *Volumes) Has(uid string) bool { return CheckUID(uid) == nil && v.exists
 
 // CreateOwn creates the volume that holds the disk d of the VM with the directory state, unless it has existed. The
 // volume takes over the disk's file if m.From names it. Otherwise it has the disk's source, or is blank.
-func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk, m *logv1.VolumeConfig) error {
+func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk, m *logv1.VolumeConfig) error {
 	file := DiskPath(state, d.Name)
 	return v.createOwn(m, file, func(path string, mib uint64) error {
 		if m.From != nil && hostfs.Exists(file) {
@@ -329,7 +330,7 @@ func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state st
 			}
 		}
 		d = proto.CloneOf(d)
-		d.SizeMib = mib
+		d.SizeBytes = mib * blixardv1.MiB
 		return createDiskAt(ctx, store, path, d) // only grows the linked file
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -107,7 +108,7 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 
 func TestOwnVolumeTakesOverTheDiskAfterACrash(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
-	disk, file := &logv1.Disk{Name: "data", SizeMib: 1}, DiskPath(h.state, "data")
+	disk, file := &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20}, DiskPath(h.state, "data")
 	m := &logv1.VolumeConfig{Volume: copyOrder(0, true), Disk: "data", Own: true, From: &logv1.DiskOrder{Name: "data", Made: true}}
 	if r := h.keep(m.Volume); r != nil {
 		t.Fatalf("an order alone has created %v", r)

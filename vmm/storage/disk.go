@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -37,7 +37,7 @@ var ErrDiskFull = errors.New("not enough disk space for a disk of the VM: free s
 func DiskPath(state, name string) string { return filepath.Join(state, DisksDir, name+".raw") }
 
 // CheckDisk validates a disk's name and size.
-func CheckDisk(d *logv1.Disk) error {
+func CheckDisk(d *blixardv1.Disk) error {
 	ok := len(d.Name) >= 1 && len(d.Name) <= 20
 	for _, c := range []byte(d.Name) {
 		ok = ok && (c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '-')
@@ -45,25 +45,25 @@ func CheckDisk(d *logv1.Disk) error {
 	switch {
 	case !ok:
 		return fmt.Errorf("a disk's name must be 1 to 20 of a-z, 0-9 and -, not %.80q", d.Name)
-	case d.Source == nil && d.SizeMib == 0:
+	case d.Source == nil && d.SizeMiB() == 0:
 		return fmt.Errorf("disk %s has neither a source nor a size", d.Name)
-	case d.SizeMib > 1<<34:
-		return fmt.Errorf("disk %s: a size of %d MiB is out of range", d.Name, d.SizeMib)
-	case d.SizeMib > 0 && d.SizeMib<<20 < d.Source.GetSize():
-		return fmt.Errorf("disk %s: its source has %[3]d bytes, more than the size of %[2]d MiB", d.Name, d.SizeMib, d.Source.Size)
+	case d.SizeMiB() > 1<<34:
+		return fmt.Errorf("disk %s: a size of %d MiB is out of range", d.Name, d.SizeMiB())
+	case d.SizeMiB() > 0 && d.SizeMiB()<<20 < d.Source.GetSizeBytes():
+		return fmt.Errorf("disk %s: its source has %[3]d bytes, more than the size of %[2]d MiB", d.Name, d.SizeMiB(), d.Source.SizeBytes)
 	}
 	return nil
 }
 
 // CheckSpaceForImage returns an error unless the disks of an image fit when they are full. Writable layers are
 // overcommitted, and don't count.
-func CheckSpaceForImage(state string, image *logv1.Image) error {
+func CheckSpaceForImage(state string, image *blixardv1.BootImage) error {
 	if len(image.Disks) == 0 {
 		return nil
 	}
 	need := -int64(bootspec.WritableLayerMiB(image)) << 20
 	for _, d := range image.Disks {
-		need += max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))
+		need += max(int64(d.SizeMiB())<<20, int64(d.Source.GetSizeBytes()))
 	}
 	if err := CheckFreeSpace(state, need); err != nil {
 		return WrapDiskFull(err, ErrDiskFull)
@@ -73,17 +73,17 @@ func CheckSpaceForImage(state string, image *logv1.Image) error {
 
 // CreateDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
 // grown. With a nil store, the disk stays empty for a migration to fill.
-func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) error {
+func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
 	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
 }
 
 // CreateWritableLayer is CreateDisk for a writable layer. A new layer gets its file system here, which is faster than in a guest.
-func CreateWritableLayer(ctx context.Context, state string, d *logv1.Disk) error {
+func CreateWritableLayer(ctx context.Context, state string, d *blixardv1.Disk) error {
 	return createDiskAt(ctx, nil, DiskPath(state, d.Name), d, container.FormatWritableLayer)
 }
 
 // RenewDisk is CreateDisk for a read-only disk whose source can change. A copy of another source is replaced.
-func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) error {
+func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
 	const attribute = "user.blixard.source"
 	path, digest := DiskPath(state, d.Name), make([]byte, 64)
 	if n, err := unix.Lgetxattr(path, attribute, digest); err == nil && string(digest[:n]) == d.Source.Digest {
@@ -99,7 +99,7 @@ func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *logv
 	return nil
 }
 
-func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *logv1.Disk, fill ...func(disk io.WriterAt, size int64) error) (err error) {
+func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *blixardv1.Disk, fill ...func(disk io.WriterAt, size int64) error) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
 			err = fmt.Errorf("%w: disk %s: %w", ErrDiskFull, d.Name, err)
@@ -108,7 +108,7 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *lo
 		}
 	}()
 	if st, err := os.Lstat(path); err == nil {
-		return growDisk(path, st, int64(d.SizeMib)<<20)
+		return growDisk(path, st, int64(d.SizeMiB())<<20)
 	}
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -118,9 +118,9 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *lo
 		return err
 	}
 	defer f.Close()
-	size := int64(d.SizeMib) << 20
+	size := int64(d.SizeMiB()) << 20
 	if d.Source != nil {
-		size = max(size, int64(d.Source.Size))
+		size = max(size, int64(d.Source.SizeBytes))
 		if store != nil {
 			if err := copyArtifact(ctx, store, f.File, d.Source.Digest, size); err != nil {
 				return err

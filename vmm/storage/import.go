@@ -47,7 +47,7 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64, checkSpace 
 		return false, err
 	}
 	if size < int64(virtualSize) {
-		return true, fmt.Errorf("%w: the image holds a disk of %d MiB, and size_mib is %d", diskimage.ErrRefused, (virtualSize+1<<20-1)>>20, size>>20)
+		return true, fmt.Errorf("%w: the image holds a disk of %d MiB, and the size is %d MiB", diskimage.ErrRefused, (virtualSize+1<<20-1)>>20, size>>20)
 	}
 	st, err := from.Stat()
 	if err != nil {

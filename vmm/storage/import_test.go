@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
@@ -35,7 +35,7 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 	}
 	source := putArtifact(t, store, image)
 	state := t.TempDir()
-	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 10}); err != nil {
+	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 10 << 20}); err != nil {
 		t.Fatal(err)
 	}
 	got, err := os.ReadFile(DiskPath(state, "root"))
@@ -45,7 +45,7 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 	if want := append(imageContent(), make([]byte, 2<<20)...); !bytes.Equal(got, want) {
 		t.Errorf("the disk has %d bytes and another content than the image's %d", len(got), len(want))
 	}
-	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "small", Source: source, SizeMib: 7}); !errors.Is(err, diskimage.ErrRefused) {
+	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "small", Source: source, SizeBytes: 7 << 20}); !errors.Is(err, diskimage.ErrRefused) {
 		t.Errorf("a disk smaller than its image: %v", err)
 	}
 
@@ -60,7 +60,7 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 12}); err != nil {
+	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 12 << 20}); err != nil {
 		t.Fatal(err)
 	}
 	if again, _ := os.ReadFile(DiskPath(state, "root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
@@ -84,7 +84,7 @@ func TestMakeDiskRejectsDamagedQcow2(t *testing.T) {
 		"another cluster":  func(b []byte) []byte { b[23] = 9; return b },
 	} {
 		state := t.TempDir()
-		err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: putArtifact(t, store, change(bytes.Clone(good))), SizeMib: 8})
+		err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: putArtifact(t, store, change(bytes.Clone(good))), SizeBytes: 8 << 20})
 		if err == nil {
 			t.Errorf("%s: a disk was made", name)
 		}
@@ -103,11 +103,11 @@ func newStore(t *testing.T) *artifact.Store {
 	return store
 }
 
-func putArtifact(t *testing.T, store *artifact.Store, data []byte) *logv1.Artifact {
+func putArtifact(t *testing.T, store *artifact.Store, data []byte) *blixardv1.ImageRef {
 	t.Helper()
 	sum := sha256.Sum256(data)
-	a := &logv1.Artifact{Digest: hex.EncodeToString(sum[:]), Size: uint64(len(data))}
-	if err := store.Put(context.Background(), bytes.NewReader(data), a.Digest, a.Size); err != nil {
+	a := &blixardv1.ImageRef{Digest: hex.EncodeToString(sum[:]), SizeBytes: uint64(len(data))}
+	if err := store.Put(context.Background(), bytes.NewReader(data), a.Digest, a.SizeBytes); err != nil {
 		t.Fatal(err)
 	}
 	return a

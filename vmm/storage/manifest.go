@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -34,10 +35,10 @@ const tempSuffix = ".new"
 
 // Manifest is manifest.json.
 type Manifest struct {
-	Instance   shim.Instance    `json:"instance"`
-	Hypervisor logv1.Hypervisor `json:"hypervisor"`
-	Version    string           `json:"version"`
-	Machine    string           `json:"machine"`
+	Instance   shim.Instance        `json:"instance"`
+	Hypervisor blixardv1.Hypervisor `json:"hypervisor"`
+	Version    string               `json:"version"`
+	Machine    string               `json:"machine"`
 	// Token is that of the guest's container.Config, which a restored guest keeps.
 	Token    string `json:"token,omitempty"`
 	PausedMs uint32 `json:"pausedMs"`

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -66,7 +66,7 @@ func TestVolumeSurvivesPowerCut(t *testing.T) {
 func TestOwnDiskSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
 	for _, mib := range []uint64{8, 16} { // created, and then grown
-		mustSucceed(t, CreateDisk(t.Context(), nil, disk.Dir, &logv1.Disk{Name: "root", SizeMib: mib}))
+		mustSucceed(t, CreateDisk(t.Context(), nil, disk.Dir, &blixardv1.Disk{Name: "root", SizeBytes: mib * blixardv1.MiB}))
 		powerCycle(disk)
 		wantFileMiB(t, DiskPath(disk.Dir, "root"), mib)
 	}

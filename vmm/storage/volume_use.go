@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -64,7 +65,7 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 		if m.Own && CheckUID(name) == nil { // the file of a NixOS volume
 			name = "own"
 		}
-		if err := CheckDisk(&logv1.Disk{Name: name, SizeMib: o.SizeMib}); err != nil {
+		if err := CheckDisk(&blixardv1.Disk{Name: name, SizeBytes: o.SizeMib * blixardv1.MiB}); err != nil {
 			return nil, err
 		}
 		if why := v.busy[o.Uid]; why != "" {

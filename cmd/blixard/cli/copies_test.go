@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/rpctest"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
@@ -145,7 +146,7 @@ func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 // addImage stores a kernel and the image postgres:17.
 func (c *copyCluster) addImage(volumes ...string) {
 	ref := c.AnnounceKernel()
-	file := &logv1.Artifact{Digest: ref.Digest, Size: ref.SizeBytes}
+	file := &blixardv1.ImageRef{Digest: ref.Digest, SizeBytes: ref.SizeBytes}
 	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: runtime.GOARCH, Command: []string{"postgres"}, Volumes: volumes}
 	for _, cmd := range []*logv1.Command{
 		{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Agent: ref.Digest, Kernel: file, Initrd: file}}}},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/apierr"
 )
@@ -39,19 +40,19 @@ func realNix(t testing.TB) string {
 	return ""
 }
 
-func inlineSpec(texts ...string) *logv1.VMSpec {
-	n := &logv1.Nixos{Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_FlakePart{FlakePart: "webserver"}}}}
+func inlineSpec(texts ...string) *blixardv1.VMSpec {
+	n := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_FlakePart{FlakePart: "webserver"}}}}
 	for _, text := range texts {
-		n.Modules = append(n.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: text}})
+		n.Modules = append(n.Modules, &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: text}})
 	}
-	return &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: n}}
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: n}}
 }
 
 func TestInlineModulesAreParsed(t *testing.T) {
 	p := nixsyntax.FindParser(realNix(t), slog.New(slog.DiscardHandler))
 	const good = "{ lib, ... }: { services.nginx.enable = lib.mkDefault true; }"
 	for _, c := range []struct {
-		spec        *logv1.VMSpec
+		spec        *blixardv1.VMSpec
 		field, want string
 	}{
 		{spec: inlineSpec()},

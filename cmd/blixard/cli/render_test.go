@@ -12,11 +12,12 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -351,32 +352,32 @@ func compareEvaluated(t *testing.T, name string, out []byte) {
 
 // checkAgainstSpec compares the evaluated configuration with its spec.
 func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
-	s, _ := resource.SpecRecord(d.Spec, false) // the spec was rendered, so it converts
+	s := proto.CloneOf(d.Spec)
 	n := s.GetNixos()
 	if s.Vcpus == 0 {
 		s.Vcpus = 1
 	}
-	if s.MemoryMib == 0 {
-		s.MemoryMib = 512
+	if s.MemoryMiB() == 0 {
+		s.MemoryBytes = 512 << 20
 	}
 	hypervisor := output.KebabCase(s.GetHypervisor().String(), "HYPERVISOR_")
 	if s.GetHypervisor() == 0 {
 		hypervisor = "cloud-hypervisor"
 	}
-	if e.Vcpu != s.Vcpus || e.Mem != s.MemoryMib || e.Hypervisor != hypervisor || e.HostName != d.Name || !e.Runs || !e.Packaged || len(e.Warnings) > 0 {
+	if e.Vcpu != s.Vcpus || e.Mem != s.MemoryMiB() || e.Hypervisor != hypervisor || e.HostName != d.Name || !e.Runs || !e.Packaged || len(e.Warnings) > 0 {
 		t.Errorf("%+v", e)
 	}
 	if (e.Vsock == nil) != (hypervisor == "qemu" && n.GetVsockCid() == 0) || n.GetVsockCid() != 0 && *e.Vsock != n.GetVsockCid() {
 		t.Errorf("vsock %v", e.Vsock)
 	}
-	if len(e.Interfaces) != len(n.Networks) || len(e.Volumes) != len(n.Volumes) || len(e.Shares) != len(n.Shares) {
+	if len(e.Interfaces) != len(s.NixosInterfaces()) || len(e.Volumes) != len(n.Disks) || len(e.Shares) != len(s.Shares) {
 		t.Fatalf("%+v", e)
 	}
 	bridges := 0
-	for i, w := range n.Networks {
+	for i, w := range s.NixosInterfaces() {
 		g := e.Interfaces[i]
 		if (g.Type == "tap") != (w.GetTap() != nil) || len(g.ID) > 15 || len(g.Mac) != 17 ||
-			w.GetTap().GetId() != "" && w.GetTap().GetId() != g.ID || w.GetTap().GetMac() != "" && w.GetTap().GetMac() != g.Mac {
+			w.GetTap().GetName() != "" && w.GetTap().GetName() != g.ID || w.GetMac() != "" && w.GetMac() != g.Mac {
 			t.Errorf("network %d: %+v", i, g)
 		}
 		if b := w.GetTap().GetBridge(); b != "" {
@@ -386,17 +387,17 @@ func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
 			bridges++
 		}
 	}
-	for i, w := range n.Volumes {
+	for i, w := range n.Disks {
 		g := e.Volumes[i]
-		image, mount, size := w.GetData().GetPath(), w.GetData().GetMountPoint(), w.GetData().GetSizeMib()
-		if r := w.GetRoot(); r != nil {
-			image, mount, size = "root.img", "/", r.GetSizeMib()
+		image, mount, size := w.GetPath(), w.GetMountPoint(), w.SizeMiB()
+		if w.IsRoot() {
+			image = "root.img"
 		}
-		if g.Image != image || g.MountPoint != mount || g.Size != size || g.AutoCreate != (size > 0) || g.ReadOnly != w.GetData().GetReadOnly() {
+		if g.Image != image || g.MountPoint != mount || g.Size != size || g.AutoCreate != (size > 0) || g.ReadOnly != w.GetReadOnly() {
 			t.Errorf("volume %d: %+v", i, g)
 		}
 	}
-	for i, w := range n.Shares {
+	for i, w := range s.Shares {
 		if g := e.Shares[i]; g.Tag != w.Tag || g.Source != w.Source || g.MountPoint != w.MountPoint || g.ReadOnly != w.ReadOnly || g.Proto != "virtiofs" {
 			t.Errorf("share %d: %+v", i, g)
 		}

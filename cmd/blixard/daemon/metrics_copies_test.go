@@ -28,7 +28,7 @@ func TestMetricsFollowCopies(t *testing.T) {
 		t.Fatal(err)
 	}
 	disposable := rpctest.ProcessSpec()
-	disposable.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	disposable.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	w.Apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "disposable", Spec: disposable}}})
 	catchUp := func(percent uint32) {
 		for range 4 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm"
@@ -102,7 +103,7 @@ func (c *eventMetrics) observeOrder(order vmm.Verb, result string, took time.Dur
 	c.orders.WithLabelValues(order.String(), result).Observe(took.Seconds())
 }
 
-func (c *eventMetrics) observeBoot(h logv1.Hypervisor, took time.Duration) {
+func (c *eventMetrics) observeBoot(h blixardv1.Hypervisor, took time.Duration) {
 	c.boots.WithLabelValues(strings.ToLower(strings.TrimPrefix(h.String(), "HYPERVISOR_"))).Observe(took.Seconds())
 }
 

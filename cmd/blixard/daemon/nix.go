@@ -15,7 +15,6 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/nix"
 )
 
@@ -60,16 +59,16 @@ func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeR
 }
 
 // FlakeVMs returns the specs of the VMs of an evaluated flake.
-func FlakeVMs(flake *logv1.Flake, project *nix.Project) (list []*blixardv1.FlakeVM, err error) {
+func FlakeVMs(flake *blixardv1.Flake, project *nix.Project) (list []*blixardv1.FlakeVM, err error) {
 	for _, vm := range project.VMs {
-		f := &logv1.Flake{From: flake.From, Attribute: vm.Attribute, StorePath: vm.StorePath}
+		f := &blixardv1.Flake{From: flake.From, Attribute: vm.Attribute, StorePath: vm.StorePath}
 		if project.LockedRef != "" {
-			f.From = &logv1.Flake_Ref{Ref: project.LockedRef}
+			f.From = &blixardv1.Flake_Ref{Ref: project.LockedRef}
 		}
 		if f.Config, err = vm.Config.Record(); err != nil {
 			return nil, fmt.Errorf("the VM %s: %w", vm.Name, err)
 		}
-		spec := resource.Spec(&logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}})
+		spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: f}}
 		out := &blixardv1.FlakeVM{Name: vm.Name, Spec: spec, BuildInputs: vm.BuildInputs}
 		for name, value := range vm.Options {
 			if err := setOption(out, name, value); err != nil {

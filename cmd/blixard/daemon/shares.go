@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/socket"
@@ -13,7 +14,7 @@ import (
 )
 
 // grantShare implements rpc.Config.GrantShare.
-func (l localHost) grantShare(share *logv1.Share, peer socket.Peer, validateOnly bool) error {
+func (l localHost) grantShare(share *blixardv1.Share, peer socket.Peer, validateOnly bool) error {
 	h, err := l.runner()
 	if err != nil {
 		return err
@@ -33,7 +34,7 @@ const grantLifetime = time.Minute
 
 // sweepGrants deletes the grants that no VM uses, until ctx ends.
 func (d *daemon) sweepGrants(ctx context.Context, grants isolate.Grants) {
-	inUse := func() (shares []*logv1.Share, err error) {
+	inUse := func() (shares []*blixardv1.Share, err error) {
 		ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
 		defer cancel()
 		view, err := d.Read(ctx, false)
@@ -43,7 +44,7 @@ func (d *daemon) sweepGrants(ctx context.Context, grants isolate.Grants) {
 		view.VMs("", func(vm *logv1.VM) bool {
 			specs, _ := gate.RunningSpecs(view.One(vm.Name))
 			for _, spec := range specs {
-				shares = append(shares, spec.GetShares()...)
+				shares = append(shares, spec.AttachedShares()...)
 			}
 			return true
 		})

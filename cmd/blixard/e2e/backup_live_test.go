@@ -16,6 +16,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -200,7 +201,7 @@ func TestRestoredVMGetsItsCopies(t *testing.T) {
 	c.Must("vm", "backup", "web", file)
 	c.Must("--timeout", "120s", "vm", "restore", file, "--name", "again")
 	c.Await("again", 120*time.Second, "has three copies", func(v *logv1.VM, _ string) bool {
-		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	})
 
 	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8")

@@ -71,7 +71,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
 	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", "-y", first)
 	c.Await("manual", time.Minute, "runs", runsGeneration(1))
-	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.Restart.String() != "RESTART_POLICY_ON_FAILURE" {
+	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.RestartPolicy.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
 	}
 	c.mustPrint([]string{"db unchanged mail unchanged old unchanged Nothing to change."}, "deploy", "-y", first)

@@ -155,17 +155,17 @@ var harmless = map[string]string{
 
 // specFields maps the fields of a spec that define storage to their columns.
 var specFields = map[string][]string{
-	"image": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
+	"boot": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
-	"container": {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
-	"copies":    {"disk-with-copies", "volume-with-copies"},
-	"shares":    {}, // host directories, which Blixard neither creates nor deletes
+	"image":  {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
+	"copies": {"disk-with-copies", "volume-with-copies"},
+	"shares": {}, // host directories, which Blixard neither creates nor deletes
 }
 
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
-	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
+	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "require", "lease", "stop_grace", "priority",
+	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service",
 }
 
 func TestDiskMatrix(t *testing.T) {
@@ -211,7 +211,7 @@ func everyCellExists(t *testing.T) {
 			t.Errorf("blixard %s must be in a row of the matrix, or be harmless", name)
 		}
 	}
-	fields := (&logv1.VMSpec{}).ProtoReflect().Descriptor().Fields()
+	fields := (&blixardv1.VMSpec{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		name := string(fields.Get(i).Name())
 		kinds, holds := specFields[name]

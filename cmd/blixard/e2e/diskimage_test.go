@@ -32,8 +32,8 @@ func TestDiskSourceFormatIsDetected(t *testing.T) {
 	for name, source := range map[string]string{"file": write("disk.qcow2", image), "name": "debian"} {
 		c.Must("--no-wait", "vm", "create", name, "--require", "no=where", "--kernel", kernel, "--disk", "name=root,source="+source)
 		vm, _ := c.VM(name)
-		if d := vm.GetSpec().GetImage().GetDisks()[0]; d.SizeMib != 8 {
-			t.Errorf("%s: the disk has %d MiB, want 8", name, d.SizeMib)
+		if d := vm.GetSpec().GetBoot().GetDisks()[0]; d.SizeMiB() != 8 {
+			t.Errorf("%s: the disk has %d MiB, want 8", name, d.SizeMiB())
 		}
 	}
 	image[15] = 104 // backing_file_offset in the qcow2 header

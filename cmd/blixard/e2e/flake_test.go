@@ -214,7 +214,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 		t.Log(said)
 	}
 	one := c.runnerPath("web")
-	if v, _ := c.VM("web"); v.GetRunner().GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU || v.GetRunner().GetClosureBytes() == 0 {
+	if v, _ := c.VM("web"); v.GetRunner().GetHypervisor() != blixardv1.Hypervisor_HYPERVISOR_QEMU || v.GetRunner().GetClosureBytes() == 0 {
 		t.Errorf("the runner: %v", v.GetRunner())
 	}
 	if calls := c.takeCalls(n); !anyEvaluates(calls) {

@@ -84,7 +84,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		t.Errorf("%v", clone)
 	}
 	// The balloon resizes the clone at once up to its boot size. More memory needs a restart.
-	boot := clone.GetSpec().GetMemoryMib()
+	boot := clone.GetSpec().MemoryMiB()
 	resize := func(mib uint64, want string) {
 		c.Eventually(bootTimeout, "resize prints "+want, func() error { // a guest may stall on a busy machine
 			if out := c.Must("vm", "resize", "clone", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {

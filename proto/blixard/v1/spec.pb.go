@@ -419,7 +419,7 @@ type VMSpec struct {
 	//	*VMSpec_Flake
 	Source isVMSpec_Source `protobuf_oneof:"source"`
 	// Network interfaces, at most 8 (default: one on the network default, unless the VM is a process or
-	// its flake has interfaces). Those on networks are returned last.
+	// its flake has interfaces). In the guest and in VM.effective_spec, those on networks are last.
 	Interfaces []*Interface `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
 	// disks. The VM runs on the host that has them.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/vmm/durable"
 )
@@ -166,7 +167,7 @@ func shorten(s string, most int) string {
 
 // Check implements rpc.Config.CheckVM, and rejects a spec only for a syntax error. If Nix itself
 // fails, the spec is accepted.
-func (p *Parser) Check(ctx context.Context, spec *logv1.VMSpec) error {
+func (p *Parser) Check(ctx context.Context, spec *blixardv1.VMSpec) error {
 	if spec.GetNixos() == nil {
 		return nil
 	}

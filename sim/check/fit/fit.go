@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // ReservedMiB returns the disk space that a file of a volume must reserve. The volume may be nil.
@@ -35,15 +36,15 @@ func HasLabels(n *logv1.Node, vm *logv1.VM) bool {
 // HasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
 func HasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 	f, s := n.GetHost().GetFacts(), vm.Spec
-	for i, w := range s.Networks {
-		needsRoot := w.Send != nil || w.Receive != nil || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) != logv1.Hypervisor_HYPERVISOR_QEMU
+	for i, w := range s.NetworkInterfaces() {
+		needsRoot := w.Send != nil || w.Receive != nil || cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) != blixardv1.Hypervisor_HYPERVISOR_QEMU
 		if a := vm.Attachments[i]; IsBridged(a) && !f.GetBridges() || IsRouted(a) && !canRoute(n, needsRoot) {
 			return false
 		}
 	}
 	if s.GetNixos() == nil && s.GetFlake() == nil {
 		return slices.ContainsFunc(f.GetHypervisors(), func(h *logv1.HypervisorFact) bool {
-			return h.Hypervisor == cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU)
+			return h.Hypervisor == cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU)
 		})
 	}
 	if c := s.GetFlake().GetConfig(); c.GetNeedsBridgeHelper() && !f.GetBridgeHelper() ||
@@ -54,7 +55,7 @@ func HasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 		return false
 	}
 	// Nix brings the hypervisor, and only QEMU runs without KVM.
-	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU)
+	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) == blixardv1.Hypervisor_HYPERVISOR_QEMU)
 }
 
 // IsRouted reports whether an attachment is on a routed network.
@@ -70,7 +71,7 @@ func canRoute(n *logv1.Node, needsRoot bool) bool {
 
 // MayBeCutOff reports whether a VM is on a routed network, and a host can't reach another one that responds and has VMs.
 func MayBeCutOff(n *logv1.Node, vm *logv1.VM, nodes func(uint64) *logv1.Node) bool {
-	return slices.ContainsFunc(vm.Attachments[:len(vm.Spec.Networks)], IsRouted) &&
+	return slices.ContainsFunc(vm.Attachments[:len(vm.Spec.NetworkInterfaces())], IsRouted) &&
 		slices.ContainsFunc(n.GetHost().GetNetwork().GetUnreachablePeers(), func(id uint64) bool {
 			return Responds(nodes(id)) && nodes(id).Host.Instances > 0
 		})

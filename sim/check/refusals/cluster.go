@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -30,8 +31,8 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
 	case *logv1.DeleteSecretOp:
 		p.must(text.SecretNotFound, newest.Named[*logv1.Secret](p.Records, op.Name) == nil)
-		uses := func(s *logv1.VMSpec) bool {
-			return slices.ContainsFunc(s.Secrets, func(m *logv1.SecretMount) bool { return m.Secret == op.Name })
+		uses := func(s *blixardv1.VMSpec) bool {
+			return slices.ContainsFunc(s.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
 		}
 		p.must(text.SecretInUse, newest.Any(p.Records, func(vm *logv1.VM) bool { return !vm.Deleting && uses(vm.Spec) }))
 		p.may(text.SecretInUse, newest.Any(p.Records, func(vm *logv1.VM) bool {
@@ -70,8 +71,8 @@ func (p *prediction) isRetired(encrypted []byte) bool {
 func (p *prediction) settings(s *logv1.Settings) {
 	old := p.Meta().Settings
 	renew, longest := cmp.Or(s.RenewMs, old.RenewMs), cmp.Or(s.MaxVmLeaseMs, old.MaxVmLeaseMs)
-	p.must(text.LeasesTooShort, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs != 0 && vm.Spec.LeaseMs < 3*renew }))
-	p.must(text.LeasesTooLong, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs > longest }))
+	p.must(text.LeasesTooShort, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() != 0 && vm.Spec.LeaseMs() < 3*renew }))
+	p.must(text.LeasesTooLong, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() > longest }))
 	milli := cmp.Or(s.VcpuOvercommitMilli, old.VcpuOvercommitMilli)
 	p.must(text.OvercommitTooLow, milli < old.VcpuOvercommitMilli && newest.Any(p.Records, func(n *logv1.Node) bool {
 		return 1000*n.Host.GetAllocated().GetVcpus() > milli*n.Host.GetFacts().GetCapacity().GetVcpus()

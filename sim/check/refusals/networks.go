@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -90,13 +91,13 @@ func (p *prediction) isAttached(except *logv1.VM, matches func(*logv1.Attachment
 	})
 }
 
-func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
+func (p *prediction) interfaces(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	p.portRights(vm, spec)
-	for _, w := range spec.GetNetworks() {
-		if w.Network == vmspec.NoNetwork {
+	for _, w := range spec.NetworkInterfaces() {
+		if w.GetNetwork() == vmspec.NoNetwork {
 			continue
 		}
-		n := p.Network(cmp.Or(w.Network, vmspec.DefaultNetwork))
+		n := p.Network(cmp.Or(w.GetNetwork(), vmspec.DefaultNetwork))
 		subnet, _ := netip.ParsePrefix(n.GetSpec().GetCidr())
 		address, err := netip.ParseAddr(w.Address)
 		rule(text.SpecNetworkNotFound, n == nil)
@@ -106,9 +107,9 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		rule(text.AddressInUse, (w.Address != "" || w.Mac != "") && p.isAttached(vm, func(a *logv1.Attachment) bool {
 			return err == nil && strings.HasPrefix(a.Address+"/", w.Address+"/") || w.Mac != "" && a.Mac == w.Mac
 		}))
-		p.may(text.AddressInUse, (w.Address != "" || w.Mac != "") && len(spec.Networks)+len(vm.Attachments) > 1)
+		p.may(text.AddressInUse, (w.Address != "" || w.Mac != "") && len(spec.NetworkInterfaces())+len(vm.Attachments) > 1)
 		p.may(text.NetworkFull, subnet.Bits() > 24)
-		p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.GetNetworks()))
+		p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.NetworkInterfaces()))
 		rule(text.PortsOnBridge, len(w.Ports) > 0 && n.GetSpec().GetBridge() != "")
 		rule(text.PortsOnInternal, len(w.Ports) > 0 && n.GetSpec().GetInternal())
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -22,11 +23,11 @@ type ports struct {
 }
 
 func portsOf(r *logv1.PortRange) ports {
-	return ports{first: r.Port, end: r.Port + max(r.Count, 1), isUDP: r.Protocol == logv1.Protocol_PROTOCOL_UDP}
+	return ports{first: r.Port, end: r.Port + max(r.Count, 1), isUDP: r.Protocol == blixardv1.Protocol_PROTOCOL_UDP}
 }
 
-func portsIn(spec *logv1.VMSpec) (list []ports) {
-	for _, w := range spec.GetNetworks() {
+func portsIn(spec *blixardv1.VMSpec) (list []ports) {
+	for _, w := range spec.NetworkInterfaces() {
 		for _, f := range w.Ports {
 			r := portsOf(&logv1.PortRange{Port: f.HostPort, Count: f.Count, Protocol: f.Protocol})
 			r.address = f.Address
@@ -36,7 +37,7 @@ func portsIn(spec *logv1.VMSpec) (list []ports) {
 	return list
 }
 
-func countPorts(spec *logv1.VMSpec) (n uint32) {
+func countPorts(spec *blixardv1.VMSpec) (n uint32) {
 	for _, r := range portsIn(spec) {
 		n += r.end - r.first
 	}
@@ -65,7 +66,7 @@ func (p *prediction) isPublished(r *logv1.PortRange) bool {
 }
 
 // portRights has the refusals for the ports and services that only an admin may use. A VM keeps those that it has.
-func (p *prediction) portRights(vm *logv1.VM, spec *logv1.VMSpec) {
+func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	rule, lowest := p.may, p.Meta().Settings.GetUnprivilegedPortStart()
 	if p.isRestricted() {
 		rule = p.must
@@ -78,13 +79,13 @@ func (p *prediction) portRights(vm *logv1.VM, spec *logv1.VMSpec) {
 	joins := differs(spec.GetService(), vm.Spec.GetService())
 	p.may(text.ServiceIsPrivileged, joins)
 	rule(text.ServiceIsPrivileged, joins && newest.Any(p.Records, func(o *logv1.VM) bool {
-		isPrivileged := len(o.Spec.Shares) > 0 || slices.ContainsFunc(portsIn(o.Spec), func(r ports) bool { return r.first < lowest })
+		isPrivileged := len(o.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(o.Spec), func(r ports) bool { return r.first < lowest })
 		return o.Spec.Service == spec.Service && !o.Deleting && isPrivileged
 	}))
 }
 
 // port has the refusals for one range of a spec. A range that the VM has already must be checked again only for a start.
-func (p *prediction) port(vm *logv1.VM, spec *logv1.VMSpec, wanted ports) {
+func (p *prediction) port(vm *logv1.VM, spec *blixardv1.VMSpec, wanted ports) {
 	rule := p.may
 	if p.isStart || !slices.Contains(portsIn(vm.Spec), wanted) {
 		rule = p.must

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -170,7 +171,7 @@ func (p *prediction) lacksHosts(copies uint32) bool {
 }
 
 // lacksCopies reports whether a spec requires a hypervisor that can't write a volume with copies.
-func lacksCopies(spec *logv1.VMSpec) bool {
+func lacksCopies(spec *blixardv1.VMSpec) bool {
 	return spec.GetHypervisor() != 0 && !vmspec.Supports(spec, vmspec.Copies)
 }
 
@@ -222,10 +223,10 @@ func (p *prediction) snapshotOp(op proto.Message) {
 		p.must(text.SnapshotOfOtherSpec, vm.GetSpecGeneration() != s.GetSpecGeneration())
 		p.start(vm)
 	case *logv1.CloneSnapshotOp:
-		spec := logv1.Clone(cmp.Or(p.usedSnapshot(op.Name, op.Memory).GetSpec(), &logv1.VMSpec{}))
-		for i, w := range spec.Networks {
-			p.must(text.CloneSharesAddresses, op.Memory && p.Network(w.Network).GetSpec().GetBridge() != "")
-			spec.Networks[i] = &logv1.Interface{Network: w.Network}
+		spec := logv1.Clone(cmp.Or(p.usedSnapshot(op.Name, op.Memory).GetSpec(), &blixardv1.VMSpec{}))
+		for i, w := range spec.Interfaces {
+			p.must(text.CloneSharesAddresses, op.Memory && p.Network(w.GetNetwork()).GetSpec().GetBridge() != "")
+			spec.Interfaces[i] = &blixardv1.Interface{Kind: blixardv1.OnNetwork(w.GetNetwork())}
 		}
 		p.newVM(op.Vm, spec, false)
 	case *logv1.AddSnapshotOp:
@@ -252,7 +253,7 @@ func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapsho
 func (p *prediction) upload(op *logv1.AddSnapshotOp) {
 	size := vmspec.SnapshotMiB(op.Spec)
 	suits := func(n *logv1.Node) bool { return hasHypervisor(n, op.Hypervisor, op.Version) }
-	if p.may(text.SpecWithoutSnapshots, op.Spec.GetImage() == nil || vmspec.WhyNoSnapshot(op.Spec) != ""); op.Host != "" {
+	if p.may(text.SpecWithoutSnapshots, op.Spec.GetBoot() == nil || vmspec.WhyNoSnapshot(op.Spec) != ""); op.Host != "" {
 		p.must(text.MemoryNeedsHypervisor, !suits(p.node(op.Host)))
 		p.must(text.NotEnoughDisk, size > freeMiB(p.NodeByName(op.Host)))
 		p.may(text.NotEnoughDisk, 2*size > freeMiB(p.NodeByName(op.Host))) // a clone needs the disks once more
@@ -263,7 +264,7 @@ func (p *prediction) upload(op *logv1.AddSnapshotOp) {
 	p.may(text.NoRoomForUpload, newest.Any(p.Records, suits)) // a clone must fit the host too
 }
 
-func hasHypervisor(n *logv1.Node, kind logv1.Hypervisor, version string) bool {
+func hasHypervisor(n *logv1.Node, kind blixardv1.Hypervisor, version string) bool {
 	return slices.ContainsFunc(n.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
 		return f.Hypervisor == kind && f.Version == version
 	})
@@ -292,7 +293,7 @@ func (p *prediction) imageOp(op proto.Message) {
 	case *logv1.SetKernelOp:
 		k := op.Kernel
 		if k.GetKernel() != nil || k.GetInitrd() != nil {
-			p.must(text.ArtifactMissing, slices.ContainsFunc(bootspec.KernelFiles(k), func(a *logv1.Artifact) bool { return p.file(a.GetDigest()) == nil }))
+			p.must(text.ArtifactMissing, slices.ContainsFunc(bootspec.KernelFiles(k), func(a *blixardv1.ImageRef) bool { return p.file(a.GetDigest()) == nil }))
 			return
 		}
 		p.must(text.GuestKernelMissing, len(p.kernels()) == 0)

@@ -1,7 +1,6 @@
 package refusals
 
 import (
-	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -10,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -81,7 +81,7 @@ func hasOpenMove(vm *logv1.VM) bool {
 	return s != 0 && s != logv1.MigrationState_MIGRATION_STATE_DONE && s != logv1.MigrationState_MIGRATION_STATE_FAILED
 }
 
-func (p *prediction) newVM(name string, spec *logv1.VMSpec, isStopped bool) {
+func (p *prediction) newVM(name string, spec *blixardv1.VMSpec, isStopped bool) {
 	p.must(text.VMExists, p.VM(name) != nil && !p.VM(name).Deleting)
 	p.must(text.VMStillDeleting, p.VM(name).GetDeleting())
 	p.must(text.CopiesNeedHosts, p.cmd.GetCreateVm() != nil && p.lacksHosts(spec.GetCopies()))
@@ -117,21 +117,21 @@ func (p *prediction) update(op *logv1.UpdateVMOp) {
 	p.replacedSpec(vm, spec)
 }
 
-func (p *prediction) lease(spec *logv1.VMSpec) {
-	ms, s := spec.GetLeaseMs(), p.Meta().Settings
+func (p *prediction) lease(spec *blixardv1.VMSpec) {
+	ms, s := spec.LeaseMs(), p.Meta().Settings
 	p.must(text.LeaseTooShort, ms != 0 && ms < 3*s.RenewMs)
 	p.must(text.LeaseTooLong, ms > s.MaxVmLeaseMs)
 }
 
 // resolvedSpec has the refusals for the files and the image of a spec. old is nil for a new VM.
-func (p *prediction) resolvedSpec(spec *logv1.VMSpec, old *logv1.VM, isBeforeUpload bool) {
+func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM, isBeforeUpload bool) {
 	for _, a := range record.SpecArtifacts(spec) {
 		p.must(text.ArtifactMissing, p.file(a.GetDigest()) == nil && !isBeforeUpload)
 	}
-	for _, d := range spec.GetImage().GetDisks() {
-		p.must(text.DiskBelowImage, d.SizeMib != 0 && d.SizeMib<<20 < p.file(d.Source.GetDigest()).GetDiskBytes() && !isBeforeUpload)
+	for _, d := range spec.GetBoot().GetDisks() {
+		p.must(text.DiskBelowImage, d.SizeMiB() != 0 && d.SizeMiB()<<20 < p.file(d.Source.GetDigest()).GetDiskBytes() && !isBeforeUpload)
 	}
-	c, was := spec.GetContainer(), old.GetWrittenSpec().GetContainer()
+	c, was := spec.GetImage(), old.GetWrittenSpec().GetImage()
 	if c == nil {
 		return
 	}
@@ -142,45 +142,45 @@ func (p *prediction) resolvedSpec(spec *logv1.VMSpec, old *logv1.VM, isBeforeUpl
 	p.must(text.ContainerMissing, !keepsImage && !newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
 		return a.Container != nil && hasName(a, c.Reference)
 	}))
-	p.must(text.GuestKernelMissing, old.GetSpec().GetImage().GetProgram() == nil && len(p.kernels()) == 0)
+	p.must(text.GuestKernelMissing, old.GetSpec().GetBoot().GetProgram() == nil && len(p.kernels()) == 0)
 	p.may(text.ContainerHasNoCommand, len(c.Args) == 0)
 	p.may(text.UnnamedVolumeUnused, len(old.GetVolumes()) > 0)
 }
 
 // hasUnnamedVolumes reports whether the next spec of a VM may have volumes that keep it on its host in spite of replace (docs/images.md).
-func (p *prediction) hasUnnamedVolumes(vm *logv1.VM, spec *logv1.VMSpec) bool {
-	c := spec.GetContainer()
+func (p *prediction) hasUnnamedVolumes(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
+	c := spec.GetImage()
 	return c != nil && (len(vm.Volumes)+len(c.Volumes) > 0 || newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
 		return len(a.Container.GetVolumes()) > 0 && hasName(a, c.Reference)
 	}))
 }
 
 // replacedSpec has the refusals for the next spec of a VM. A spec that equals the present one passes most of them.
-func (p *prediction) replacedSpec(vm *logv1.VM, spec *logv1.VMSpec) {
+func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	rule := p.may
-	if spec.GetCopies() > 1 && spec.Copies != vm.Spec.Copies || !maps.Equal(spec.GetLabels(), vm.Spec.Labels) {
+	if spec.GetCopies() > 1 && spec.Copies != vm.Spec.Copies || spec.GetCpuShares() != vm.Spec.CpuShares {
 		rule = p.must
 	}
 	p.resources(vm, spec, rule)
 	rule(text.CopiesNeedHosts, spec.GetCopies() > vm.Spec.Copies && p.lacksHosts(spec.Copies))
 	rule(text.VolumesWhileMoving, vm.Placement != nil && vm.Migration.GetOther() != nil && len(spec.GetVolumes()) > 0)
-	rule(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_WAIT)
-	p.may(text.VolumesWhileMoving, vm.Migration.GetOther() != nil && (len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetContainer() != nil))
-	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && (spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE || p.hasUnnamedVolumes(vm, spec)))
+	rule(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+	p.may(text.VolumesWhileMoving, vm.Migration.GetOther() != nil && (len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetImage() != nil))
+	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && (spec.GetOnHostLoss() != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE || p.hasUnnamedVolumes(vm, spec)))
 	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
-		grows := !vm.Deallocated && spec.GetFlake() == nil && spec.GetMemoryMib() > vm.Spec.MemoryMib
+		grows := !vm.Deallocated && spec.GetFlake() == nil && spec.MemoryMiB() > vm.Spec.MemoryMiB()
 		p.must(text.UpdateDoesNotFit, grows && p.cannotFit(host, spec, vm.Placement))
 		p.may(text.UpdateDoesNotFit, !p.surelyFits(host, spec, vm.Placement))
 	}
-	p.may(text.NetworkBeforeSettled, p.Meta().Unsettled && vm.Placement != nil && len(spec.GetNetworks()) > 0)
+	p.may(text.NetworkBeforeSettled, p.Meta().Unsettled && vm.Placement != nil && len(spec.NetworkInterfaces()) > 0)
 	p.may(text.CopiesNeedDisks, vm.Searching || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.TakeOver != "" }))
 	p.may(text.NotEnoughDisk, vm.Placement != nil || len(vm.Volumes) > 0)
 	if vm.Run && vm.Deallocated { // another restart policy starts a VM that has finished
 		p.may(text.StartDoesNotFit, vm.Placement != nil)
 		p.resources(allocated(vm), spec, p.may)
 	}
-	if vm.WrittenSpec.GetContainer() != nil { // the VM keeps the volumes of its images
-		all := &logv1.VMSpec{Volumes: slices.Concat(spec.GetVolumes(), vm.Spec.Volumes)}
+	if vm.WrittenSpec.GetImage() != nil { // the VM keeps the volumes of its images
+		all := &blixardv1.VMSpec{Volumes: slices.Concat(spec.GetVolumes(), vm.Spec.Volumes)}
 		for _, g := range p.History(vm.Name) {
 			all.Volumes = append(all.Volumes, g.Spec.Volumes...)
 		}
@@ -193,7 +193,7 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *logv1.VMSpec) {
 type rule func(*text.Template, bool)
 
 // resources has the refusals for the secrets, volumes and interfaces that a spec gives a VM.
-func (p *prediction) resources(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
+func (p *prediction) resources(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	for _, m := range spec.GetSecrets() {
 		p.must(text.SpecSecretNotFound, newest.Named[*logv1.Secret](p.Records, m.Secret) == nil)
 	}
@@ -201,11 +201,11 @@ func (p *prediction) resources(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 	p.interfaces(vm, spec, rule)
 }
 
-func (p *prediction) mounts(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
+func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	hosts := map[uint64]bool{}
 	for _, m := range spec.GetVolumes() {
 		v := p.Volume(m.Volume)
-		if m.Own {
+		if vmspec.IsOwnMount(m) {
 			continue
 		}
 		rule(text.SpecVolumeNotFound, v == nil)
@@ -214,7 +214,7 @@ func (p *prediction) mounts(vm *logv1.VM, spec *logv1.VMSpec, rule rule) {
 		rule(text.VolumeWritten, p.isTaken(v, vm, m.ReadOnly))
 		p.may(text.VolumeWritten, newest.Any(p.Records, func(o *logv1.VM) bool { return newest.Holds(o, v) && o.Migration.GetOther() != nil }))
 		p.may(text.Qcow2Unsupported, v.GetSpec().GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2)
-		p.may(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && (spec.GetImage() == nil || !vmspec.Supports(spec, vmspec.Copies)))
+		p.may(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && (spec.GetBoot() == nil || !vmspec.Supports(spec, vmspec.Copies)))
 		rule(text.CopiesUnsupported, v.GetReplication() != nil && !m.ReadOnly && lacksCopies(spec))
 		p.may(text.VolumeMoving, isArriving(v))
 		if v.GetNodeId() != 0 && (v.Replication == nil || m.ReadOnly) {
@@ -265,7 +265,7 @@ func (p *prediction) newDisks(vm *logv1.VM, names []string) {
 		}
 	}
 	for _, name := range names {
-		isCopied := slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Disk == name })
+		isCopied := slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Disk == name })
 		p.must(text.DiskNotMissing, !slices.Contains(missing, name) && !isCopied)
 		p.may(text.DiskNotMissing, isCopied)
 		p.may(text.NotEnoughDisk, isCopied)
@@ -301,12 +301,12 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 	s := vm.Spec
 	p.must(text.CannotMove, !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Restore != nil || hasOpenMove(vm) || vm.Placement.Leaving || vm.Placement.Held)
 	p.must(text.CannotMove, !op.Offline &&
-		(vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING || s.GetProcess() != nil || len(s.Devices)+len(s.Shares) > 0))
+		(vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING || s.GetProcess() != nil || len(s.Devices)+len(s.AttachedShares()) > 0))
 	p.may(text.CannotMove, p.Meta().Unsettled || len(vm.Volumes) > 0 || newest.Any(p.Records, func(o *logv1.VMSnapshot) bool {
 		return o.VmUid == vm.Uid && o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	}))
 	if op.Offline {
-		p.may(text.CannotMove, s.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
+		p.may(text.CannotMove, s.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
 	} else {
 		p.may(text.CannotMove, mayLackCapability(vm, from) || vm.Status.SpecGeneration != vm.SpecGeneration || len(vm.Placement.Devices) > 0)
 	}
@@ -314,7 +314,7 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 
 // mayLackCapability reports whether a VM runs in another way than under its host's QEMU with all capabilities.
 func mayLackCapability(vm *logv1.VM, host *logv1.Node) bool {
-	return vm.GetSpec().GetImage() == nil || !slices.ContainsFunc(host.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
-		return f.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU && len(f.Capabilities) == 0
+	return vm.GetSpec().GetBoot() == nil || !slices.ContainsFunc(host.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
+		return f.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(f.Capabilities) == 0
 	})
 }

@@ -72,22 +72,14 @@ func observe(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
 	return rollout.Result{VM: resource.VMIn(view, view.Shown(vm)), TimedOut: !done, Err: asError(refusal)}
 }
 
-func specOf(spec *blixardv1.VMSpec) *logv1.VMSpec {
-	record, refusal := resource.SpecRecord(spec, false)
-	if refusal != nil {
-		panic(refusal)
-	}
-	return record
-}
-
 func operationOf(req proto.Message) *client.Operation {
 	var op proto.Message
 	switch req := req.(type) {
 	case *blixardv1.CreateVMRequest:
-		op = &logv1.CreateVMOp{Name: req.Name, Spec: specOf(req.Spec)}
+		op = &logv1.CreateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec)}
 	case *blixardv1.UpdateVMRequest:
 		if op = (&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: req.Name}); req.Spec != nil {
-			op = &logv1.UpdateVMOp{Name: req.Name, Spec: specOf(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
+			op = &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
 		}
 	case *blixardv1.RestartVMRequest:
 		op = &logv1.PowerOp{Name: req.Name, Run: true, Restart: true}

@@ -53,7 +53,7 @@ func DrawSource(r *rand.Rand, mayBreak bool) Source {
 }
 
 // versionOf returns the version of a spec, which is stored as its priority.
-func versionOf(spec *logv1.VMSpec) int { return int(spec.GetPriority()) }
+func versionOf(spec *blixardv1.VMSpec) int { return int(spec.GetPriority()) }
 
 func newSpec(version int) *blixardv1.VMSpec {
 	second := durationpb.New(time.Second)
@@ -100,10 +100,10 @@ func (s Source) project() *rollout.Project {
 
 // missingImages returns the operations that give a cluster the images of the project, and a kernel.
 func missingImages(view *cluster.State) (ops []*client.Operation) {
-	announce := func(name string) *logv1.Artifact {
+	announce := func(name string) *blixardv1.ImageRef {
 		file := client.File(name)
 		for n := range view.Nodes {
-			ops = append(ops, client.NewOperation(&logv1.AnnounceOp{Digest: file.Digest, Size: file.Size, NodeId: n.Id}))
+			ops = append(ops, client.NewOperation(&logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: n.Id}))
 			break
 		}
 		return file

@@ -3,7 +3,7 @@
 //
 // Only differences from a base value are written, so that the relevant fields stand out:
 //
-//	vcpus=2 labels.rack=a image.disks.0.name=data -health
+//	vcpus=2 require.rack=a boot.disks.0.name=data -health
 //
 // A leading minus clears a field of the base.
 package fieldtext

@@ -7,17 +7,17 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestMessageHasOnlyItsDifferences(t *testing.T) {
-	base := &logv1.VMSpec{Vcpus: 1, MemoryMib: 256, Health: &logv1.Health{IntervalMs: 5}}
-	spec := &logv1.VMSpec{
-		Vcpus: 2, MemoryMib: 256, Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER, Labels: map[string]string{"rack": "a b"},
-		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Disks: []*logv1.Disk{{Name: "data"}}}},
+	base := &blixardv1.VMSpec{Vcpus: 1, MemoryBytes: 256 << 20, Health: &blixardv1.Health{Interval: blixardv1.Milliseconds(5)}}
+	spec := &blixardv1.VMSpec{
+		Vcpus: 2, MemoryBytes: 256 << 20, RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER, Require: map[string]string{"rack": "a b"},
+		Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Disks: []*blixardv1.Disk{{Name: "data"}}}},
 	}
 	pairs := FromMessage(spec, base)
-	want := []string{"-health", "image.disks.0.name=data", "labels.rack=a%20b", "restart=NEVER", "vcpus=2"}
+	want := []string{"-health", "boot.disks.0.name=data", "require.rack=a%20b", "restart_policy=NEVER", "vcpus=2"}
 	if got := slices.Sorted(slices.Values(pairs)); !slices.Equal(got, want) {
 		t.Errorf("the pairs are %q, want %q", got, want)
 	}
@@ -27,8 +27,8 @@ func TestMessageHasOnlyItsDifferences(t *testing.T) {
 }
 
 func TestSetMessageRejectsInvalidPairs(t *testing.T) {
-	for _, pair := range []string{"vcpus", "-vcpus=1", "speed=1", "vcpus=x", "vcpus.a=1", "labels=a", "networks.1.mac=a"} {
-		if SetMessage(&logv1.VMSpec{}, []string{pair}) == nil {
+	for _, pair := range []string{"vcpus", "-vcpus=1", "speed=1", "vcpus=x", "vcpus.a=1", "require=a", "interfaces.1.mac=a"} {
+		if SetMessage(&blixardv1.VMSpec{}, []string{pair}) == nil {
 			t.Errorf("%q is accepted", pair)
 		}
 	}

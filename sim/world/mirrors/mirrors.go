@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
@@ -237,7 +238,7 @@ func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignmen
 		v.SyncData()
 		m.Volumes[o.Uid] = v
 		k.w.TraceText(m, fmt.Sprintf("volume %s (%s) is made for the disk %s, from a file: %t", o.Name, o.Uid, c.Disk, disk != nil))
-		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: vmspec.SourceOfOwn(a.Spec, &logv1.VolumeMount{Disk: c.Disk}), Disk: disk, Volume: v})
+		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: vmspec.SourceOfOwn(a.Spec, &blixardv1.VolumeMount{Disk: c.Disk}), Disk: disk, Volume: v})
 	}
 	for _, name := range taken {
 		delete(dir.Disks, name)

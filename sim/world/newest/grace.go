@@ -13,7 +13,7 @@ func OrderedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace in
 		return 0, false
 	}
 	period := time.Duration(*o.StopGraceMs) * time.Millisecond
-	if a.Spec.GetImage().GetProgram() != nil {
+	if a.Spec.GetBoot().GetProgram() != nil {
 		period += 10 * time.Second // to write its files
 	}
 	return int64(period), true

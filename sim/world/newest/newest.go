@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // State has the VMs, nodes, volumes and snapshots at one log index. The zero value is empty.
@@ -152,7 +153,7 @@ func WaitsForPlacement(vm *logv1.VM) bool {
 func StaysEnded(vm *logv1.VM) bool {
 	phase := vm.Status.GetPhase()
 	good := phase == logv1.Phase_PHASE_STOPPED
-	return (good || phase == logv1.Phase_PHASE_FAILED) && (ForbidsRestart(vm.Spec.Restart, good) || HasUsedAllRestarts(vm))
+	return (good || phase == logv1.Phase_PHASE_FAILED) && (ForbidsRestart(vm.Spec.RestartPolicy, good) || HasUsedAllRestarts(vm))
 }
 
 // HasUsedAllRestarts reports whether the run of a VM is over, after as many restarts as its spec allows.
@@ -214,6 +215,6 @@ func (n *State) Load(v *cluster.State) (same bool) {
 func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
 
 // ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.
-func ForbidsRestart(policy logv1.RestartPolicy, good bool) bool {
-	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
+func ForbidsRestart(policy blixardv1.RestartPolicy, good bool) bool {
+	return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
 }

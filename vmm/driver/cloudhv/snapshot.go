@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -28,7 +28,7 @@ const (
 )
 
 // MachineName ignores the spec, because cloud-hypervisor has only one machine type.
-func (d *Driver) MachineName(*logv1.VMSpec) string { return driver.KVMMachineName("x86") }
+func (d *Driver) MachineName(*blixardv1.VMSpec) string { return driver.KVMMachineName("x86") }
 
 // PrepareRestore implements driver.Restorer.
 func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {

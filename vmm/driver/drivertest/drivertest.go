@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -15,7 +15,7 @@ import (
 func SampleBoot() driver.Boot {
 	return driver.Boot{
 		Name: "web", Instance: shim.Instance{UID: "1-5", Generation: 1, Index: 7, Attempt: 2}, VCPUs: 2, MemoryMiB: 256,
-		Kernel: "/s/kernel", Initrd: "/s/initrd", Image: &logv1.Image{Cmdline: `root=/dev/vda x="a b"`},
+		Kernel: "/s/kernel", Initrd: "/s/initrd", Image: &blixardv1.BootImage{Cmdline: `root=/dev/vda x="a b"`},
 		Disks: []storage.Disk{
 			{Name: "root", Path: "/s/vms/1-5/disks/root.raw", Format: "raw", Bytes: 1 << 30, BytesPerSecond: 1e6, OpsPerSecond: 100},
 			{Name: "data", Path: "/s/vms/1-5/disks/data.raw", ReadOnly: true, Format: "qcow2", Bytes: 1 << 20},

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -47,7 +47,7 @@ type tapOverride struct {
 
 // MachineName includes the CPU model and the host kernel, because Firecracker supports restores only
 // if both match.
-func (d *Driver) MachineName(*logv1.VMSpec) string {
+func (d *Driver) MachineName(*blixardv1.VMSpec) string {
 	var u unix.Utsname
 	_ = unix.Uname(&u) // it cannot fail
 	return driver.KVMMachineName("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])

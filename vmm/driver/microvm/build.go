@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/nix"
 )
@@ -20,7 +21,7 @@ type Builder interface {
 }
 
 // RequiredArtifacts implements driver.Builder.
-func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
+func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
 	spec := a.GetSpec()
 	for _, p := range bootspec.HostPaths(spec) {
 		if !d.Allowed.Allows(p) {

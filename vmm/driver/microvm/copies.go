@@ -12,6 +12,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
@@ -69,7 +70,7 @@ func (d *Driver) formatVolume(ctx context.Context, runner, dir, image string) er
 }
 
 // checkCopiedShares refuses copies for a runner with a share that the spec does not list, unless it is in the Nix store.
-func checkCopiedShares(spec *logv1.VMSpec, shares []nix.Share) error {
+func checkCopiedShares(spec *blixardv1.VMSpec, shares []nix.Share) error {
 	for _, s := range shares {
 		if spec.GetCopies() > 1 && (s.OnHost || !filepath.IsAbs(s.Source)) {
 			return fmt.Errorf("the share %s can't have copies: use a volume in its place, or set copies to 1", s.Tag)

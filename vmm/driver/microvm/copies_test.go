@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -35,7 +35,7 @@ func TestFormatRunsOnlyThePartOfOneVolumeAsTheUser(t *testing.T) {
 
 func TestOnlySharesOfTheStoreAllowCopies(t *testing.T) {
 	for share, isAllowed := range map[nix.Share]bool{{Source: "/nix/store"}: true, {Source: "data"}: false, {Source: "/srv", OnHost: true}: false} {
-		if err := checkCopiedShares(&logv1.VMSpec{Copies: 2}, []nix.Share{share}); (err == nil) != isAllowed {
+		if err := checkCopiedShares(&blixardv1.VMSpec{Copies: 2}, []nix.Share{share}); (err == nil) != isAllowed {
 			t.Errorf("%s: %v", share.Source, err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
@@ -35,7 +35,7 @@ func (d *Driver) allowedShares(runner string) ([]nix.Share, error) {
 
 // createDirectories creates the missing directories of shares and of volumes with an absolute path. The
 // caller must have refused the start if one of them existed earlier.
-func (d *Driver) createDirectories(p driver.Dir, shares []nix.Share, spec *logv1.VMSpec) error {
+func (d *Driver) createDirectories(p driver.Dir, shares []nix.Share, spec *blixardv1.VMSpec) error {
 	for _, s := range shares {
 		var err error
 		switch {
@@ -105,7 +105,7 @@ func (d *Driver) createBelow(base, name string) error {
 }
 
 // userWithDevices returns the hypervisor's user, with access to the block devices among the volumes of a spec.
-func (d *Driver) userWithDevices(spec *logv1.VMSpec) *shim.User {
+func (d *Driver) userWithDevices(spec *blixardv1.VMSpec) *shim.User {
 	if d.User == nil {
 		return nil
 	}

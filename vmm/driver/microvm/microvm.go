@@ -13,6 +13,7 @@ import (
 	"strconv"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner/isolate"
@@ -113,7 +114,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
 		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
 		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.userWithDevices(a.Spec), Steps: stepsOf(runner, shares, b.Servers),
-		Stdin: p.ConsoleInput(hypervisorOf(runner) == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
+		Stdin: p.ConsoleInput(hypervisorOf(runner) == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
 	}
 	if err := linkWorkDir(p); err != nil {
 		return driver.Command{}, err

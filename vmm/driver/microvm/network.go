@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/network"
@@ -28,11 +28,11 @@ func addInterfaces(c *driver.Command, p driver.Dir, runner string, nics []networ
 	switch h := hypervisorOf(runner); {
 	case len(nics) == 0:
 		return nil, nil
-	case h != logv1.Hypervisor_HYPERVISOR_QEMU && slices.ContainsFunc(nics, func(n network.NIC) bool { return n.Socket != "" }):
+	case h != blixardv1.Hypervisor_HYPERVISOR_QEMU && slices.ContainsFunc(nics, func(n network.NIC) bool { return n.Socket != "" }):
 		return nil, errors.New("without root, only QEMU can join a network: use --network none")
-	case h == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
+	case h == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
 		return nil, changeScript(c, func(script string) (string, error) { return withNetOption(script, nics), nil })
-	case h == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case h == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return nil, changeScript(c, func(script string) (string, error) { return withOwnConfig(script, p, filepath.Dir(runner), nics) })
 	case !nix.TakesArgs(runner):
 		return nil, errors.New("this runner accepts no arguments, so it can't join a network: remove microvm.extraArgsScript, or use --network none")

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
@@ -93,9 +93,9 @@ func (s *socketSession) bootedRunner() string {
 }
 
 // hypervisorOf returns a runner's hypervisor, or UNSPECIFIED if Blixard has no driver for it.
-func hypervisorOf(runner string) logv1.Hypervisor {
+func hypervisorOf(runner string) blixardv1.Hypervisor {
 	name, _ := nix.Fact(runner, "hypervisor")
-	return logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))])
+	return blixardv1.Hypervisor(blixardv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))])
 }
 
 // withControl calls ask on each socket in the working directory until one call succeeds. The bool
@@ -131,7 +131,7 @@ func (s *socketSession) withControl(ctx context.Context, runner string, do func(
 }
 
 // callControl connects to one socket, calls ask and disconnects.
-func callControl(ctx context.Context, kind logv1.Hypervisor, socket string, do func(context.Context, driver.Control) error) error {
+func callControl(ctx context.Context, kind blixardv1.Hypervisor, socket string, do func(context.Context, driver.Control) error) error {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
 	c, err := dialControl(ctx, kind, socket)
@@ -203,14 +203,14 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		}
 	case driver.ShowsPanic(console):
 		return driver.PanicExit(console)
-	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return firecracker.ExplainExit(e, ready, console, "")
 	case e.Code != 0 && !ready:
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
 		// a Firecracker guest powers off by rebooting
-	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
 	}
 	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}
@@ -222,13 +222,13 @@ func (s *socketSession) Close() {
 }
 
 // dialControl connects to a hypervisor's socket. The result is nil for an unsupported hypervisor.
-func dialControl(ctx context.Context, kind logv1.Hypervisor, socket string) (driver.Control, error) {
+func dialControl(ctx context.Context, kind blixardv1.Hypervisor, socket string) (driver.Control, error) {
 	switch kind {
-	case logv1.Hypervisor_HYPERVISOR_QEMU:
+	case blixardv1.Hypervisor_HYPERVISOR_QEMU:
 		return qemu.DialControl(ctx, socket)
-	case logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
+	case blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
 		return cloudhv.NewControl(socket), nil
-	case logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	case blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return firecracker.NewControl(socket), nil
 	}
 	return nil, nil

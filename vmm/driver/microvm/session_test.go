@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 )
@@ -29,8 +29,8 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 		}
 		fmt.Fprint(w, answers[r.URL.Path])
 	}))
-	const cloud, firecracker = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	state := func(h logv1.Hypervisor, socket string) (state driver.State) {
+	const cloud, firecracker = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	state := func(h blixardv1.Hypervisor, socket string) (state driver.State) {
 		_ = callControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c driver.Control) (err error) {
 			state, err = c.QueryState(ctx)
 			return err
@@ -38,7 +38,7 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 		return state
 	}
 	for _, c := range []struct {
-		hypervisor   logv1.Hypervisor
+		hypervisor   blixardv1.Hypervisor
 		path, answer string
 		want         driver.State
 	}{
@@ -51,7 +51,7 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 		{cloud, "/api/v1/vm.info", `{"state":"Created"}`, driver.NotRunning},
 		{cloud, "/", `{"state":"Running"}`, driver.NotRunning},
 		{cloud, "/api/v1/vm.info", `"state"`, driver.NotRunning},
-		{logv1.Hypervisor_HYPERVISOR_QEMU, "/", `{"state":"Running"}`, driver.NotRunning},
+		{blixardv1.Hypervisor_HYPERVISOR_QEMU, "/", `{"state":"Running"}`, driver.NotRunning},
 	} {
 		clear(answers)
 		answers[c.path] = c.answer

@@ -17,6 +17,7 @@ import (
 	"syscall"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
@@ -38,7 +39,7 @@ var (
 const Version = "process: no isolation"
 
 // RequiredArtifacts implements driver.Builder.
-func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
+func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
 	p := a.GetSpec().GetProcess()
 	if p == nil {
 		return nil, errors.New("the spec has no program (process.argv)")

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/storage"
@@ -25,7 +25,7 @@ const saveSocket = "save"
 // MachineName returns the machine type and the accelerator, because device state differs between KVM
 // and emulation. The microvm type has no version, so QEMU's version must also match. Raise the
 // number whenever all VMs get another device.
-func (d *Driver) MachineName(spec *logv1.VMSpec) string {
+func (d *Driver) MachineName(spec *blixardv1.VMSpec) string {
 	name := "microvm 2"
 	if driver.UsesQ35(spec) {
 		name = "q35"

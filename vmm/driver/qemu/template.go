@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
@@ -59,7 +59,7 @@ func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, 
 func placeholdersOf(b driver.Boot) driver.Boot {
 	p := driver.Boot{
 		Name: "template", VCPUs: b.VCPUs, MemoryMiB: b.MemoryMiB, Kernel: b.Kernel, Initrd: b.Initrd, Program: true,
-		Image: &logv1.Image{Cmdline: boot.TemplateParam},
+		Image: &blixardv1.BootImage{Cmdline: boot.TemplateParam},
 	}
 	for i := range b.Disks {
 		p.Disks = append(p.Disks, storage.Disk{Name: strconv.Itoa(i), Format: "raw"})

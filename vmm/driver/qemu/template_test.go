@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
@@ -26,7 +26,7 @@ import (
 func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 	m := Machine{Program: filepath.Join(t.TempDir(), "qemu"), Version: "7.2", TSCKHz: 2_000_000}
 	os.WriteFile(m.Program, nil, 0o700)
-	b := driver.Boot{VCPUs: 1, MemoryMiB: 128, Image: &logv1.Image{}, Disks: make([]storage.Disk, 1), NICs: make([]network.NIC, 1)}
+	b := driver.Boot{VCPUs: 1, MemoryMiB: 128, Image: &blixardv1.BootImage{}, Disks: make([]storage.Disk, 1), NICs: make([]network.NIC, 1)}
 	name := func() string {
 		r, ok := m.TemplateFor(b, nil)
 		if !ok {
@@ -41,8 +41,8 @@ func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 		t.Error("another VM has another template")
 	}
 	for what, change := range map[string]func(){
-		"kernel":    func() { b.Image.Kernel = &logv1.Artifact{Digest: "k"} },
-		"initrd":    func() { b.Image.Initrd = &logv1.Artifact{Digest: "i"} },
+		"kernel":    func() { b.Image.Kernel = &blixardv1.ImageRef{Digest: "k"} },
+		"initrd":    func() { b.Image.Initrd = &blixardv1.ImageRef{Digest: "i"} },
 		"version":   func() { m.Version = "7.2.1" },
 		"program":   func() { os.WriteFile(m.Program, []byte("new"), 0o700) },
 		"KVM":       func() { m.KVM = true },

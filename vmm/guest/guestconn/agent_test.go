@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -140,7 +140,7 @@ func TestCommandCheckReportsEndOfOutput(t *testing.T) {
 		"exit 2":                            "the command ended with exit code 2",
 		"printf '%9999s\\033no' >&2; false": "the command ended with exit code 1:  no",
 	} {
-		h := &logv1.Health{Probe: &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"sh", "-c", script}}}}
+		h := &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"sh", "-c", script}}}}
 		if err := a.CheckHealth(t.Context(), h, g.at, nil); fmt.Sprint(err) != want {
 			t.Errorf("%s: got %v, want %s", script, err, want)
 		}

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -20,22 +20,22 @@ import (
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // CheckHealth runs one check, and returns nil if the guest is healthy.
-func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, dial Dialer) error {
+func (a *Agents) CheckHealth(ctx context.Context, h *blixardv1.Health, run string, dial Dialer) error {
 	if (h.GetTcp() != nil || h.GetHttp() != nil) && h.GetTcp().GetHost()+h.GetHttp().GetHost() == "" { // which would mean this host
 		return errors.New("the cluster has not chosen the VM's address: give the health check a host")
 	}
 	switch p := h.GetProbe().(type) {
-	case *logv1.Health_Agent:
+	case *blixardv1.Health_Agent:
 		return a.Ping(ctx, run)
-	case *logv1.Health_Command:
+	case *blixardv1.Health_Command:
 		return a.WithConn(ctx, run, func(c *agent.Client) error { return probeCommand(ctx, c, p.Command.Argv) })
-	case *logv1.Health_Tcp:
+	case *blixardv1.Health_Tcp:
 		c, err := dial(ctx, "tcp", net.JoinHostPort(p.Tcp.Host, strconv.FormatUint(uint64(p.Tcp.Port), 10)))
 		if err == nil {
 			c.Close()
 		}
 		return err
-	case *logv1.Health_Http:
+	case *blixardv1.Health_Http:
 		return probeHTTP(ctx, p.Http, dial)
 	}
 	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
@@ -97,7 +97,7 @@ func preferContextError(ctx context.Context, err error) error {
 	return err
 }
 
-func probeHTTP(ctx context.Context, p *logv1.HTTPProbe, dial Dialer) error {
+func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
 	url := "http://" + net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10)) + p.Path
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {

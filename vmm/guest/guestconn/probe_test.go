@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // probeContext returns a context for a probe. The timeout is long, for busy machines, unless the
@@ -59,14 +59,14 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 	}
 	nobody := portOf(t, closed.Addr())
 	closed.Close()
-	get := func(path string, status uint32) *logv1.Health {
-		return &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: "127.0.0.1", Port: port, Path: path, Status: status}}}
+	get := func(path string, status uint32) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: "127.0.0.1", Port: port, Path: path, Status: status}}}
 	}
-	open := func(port uint32) *logv1.Health {
-		return &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "127.0.0.1", Port: port}}}
+	open := func(port uint32) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "127.0.0.1", Port: port}}}
 	}
 	for _, c := range []struct {
-		health *logv1.Health
+		health *blixardv1.Health
 		want   string // empty if healthy
 	}{
 		{open(port), ""},
@@ -86,7 +86,7 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 			t.Errorf("%v: %v is said to be our fault", c.health, err)
 		}
 	}
-	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(Agents).CheckHealth(probeContext(t, ""), &logv1.Health{}, "", new(net.Dialer).DialContext)} {
+	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(Agents).CheckHealth(probeContext(t, ""), &blixardv1.Health{}, "", new(net.Dialer).DialContext)} {
 		if !CausedByHost(err) {
 			t.Errorf("%v is said to be the guest's fault", err)
 		}
@@ -111,4 +111,4 @@ func TestAgentProbeReconnectsAfterTimeout(t *testing.T) {
 	}
 }
 
-var agentProbe = &logv1.Health{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}}
+var agentProbe = &blixardv1.Health{Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}}

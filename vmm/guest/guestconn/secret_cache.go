@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -50,10 +50,10 @@ func NewSecretCache(uid string, fetch FetchSecret, log *slog.Logger) *SecretCach
 }
 
 // Refresh gets the present values for a start, and drops all others. If no server returns a value, the previous one stays.
-func (c *SecretCache) Refresh(ctx context.Context, mounts []*logv1.SecretMount) error {
+func (c *SecretCache) Refresh(ctx context.Context, mounts []*blixardv1.SecretMount) error {
 	c.mu.Lock()
 	maps.DeleteFunc(c.values, func(name string, _ []byte) bool {
-		return !slices.ContainsFunc(mounts, func(m *logv1.SecretMount) bool { return m.Secret == name })
+		return !slices.ContainsFunc(mounts, func(m *blixardv1.SecretMount) bool { return m.Secret == name })
 	})
 	c.mu.Unlock()
 	brief, cancelBrief := context.WithTimeout(ctx, refreshTimeout)
@@ -78,7 +78,7 @@ func (c *SecretCache) Refresh(ctx context.Context, mounts []*logv1.SecretMount) 
 }
 
 // Get returns the secrets for a guest's agent. Get fetches the missing values, with retries until ctx ends or the servers refuse.
-func (c *SecretCache) Get(ctx context.Context, mounts []*logv1.SecretMount) (list []agent.Secret, err error) {
+func (c *SecretCache) Get(ctx context.Context, mounts []*blixardv1.SecretMount) (list []agent.Secret, err error) {
 	for _, m := range mounts {
 		if err := c.ensure(ctx, m.Secret); err != nil {
 			return nil, fmt.Errorf("get the secret %s: %w", m.Secret, err)

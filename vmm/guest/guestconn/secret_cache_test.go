@@ -6,14 +6,14 @@ import (
 	"log/slog"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestRestartWithoutServersUsesTheLastValue(t *testing.T) {
 	var value string
 	var failure error
 	c := NewSecretCache("1-1", func(context.Context, string, string) ([]byte, error) { return []byte(value), failure }, slog.New(slog.DiscardHandler))
-	key := []*logv1.SecretMount{{Secret: "key"}}
+	key := []*blixardv1.SecretMount{{Secret: "key"}}
 	for _, step := range []struct {
 		value   string
 		failure error

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/gateway"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netnstest"
@@ -275,7 +276,7 @@ func TestWayOut(t *testing.T) {
 	w.resolves(vault, vault2)
 	w.reachesNone(vault.Namespace, "", append(lan, at(internet, 7), at(internet6, 7), at(h1.address(), 80), at(h2.address6(), 80), at("10.212.0.1", 80))...)
 
-	w.network("default").HostPorts = []*logv1.PortRange{{Port: 22, Count: 4}, {Port: 22, Count: 4, Protocol: logv1.Protocol_PROTOCOL_UDP}}
+	w.network("default").HostPorts = []*logv1.PortRange{{Port: 22, Count: 4}, {Port: 22, Count: 4, Protocol: blixardv1.Protocol_PROTOCOL_UDP}}
 	w.table.Config.BlockLan = true
 	w.push()
 	for _, address := range nodes[:5] {
@@ -294,7 +295,7 @@ func TestWayOut(t *testing.T) {
 func TestPublishedPorts(t *testing.T) {
 	w := newWorld(t, 2)
 	h1, h2 := w.hosts[0], w.hosts[1]
-	ranged := []*logv1.PortForward{{HostPort: 9000, GuestPort: 5, Count: 3}, {HostPort: 9000, GuestPort: 5, Count: 3, Protocol: logv1.Protocol_PROTOCOL_UDP}}
+	ranged := []*blixardv1.PortForward{{HostPort: 9000, GuestPort: 5, Count: 3}, {HostPort: 9000, GuestPort: 5, Count: 3, Protocol: blixardv1.Protocol_PROTOCOL_UDP}}
 	web := h1.addGuest("web", "default", slices.Concat(publish("", 80), publish("127.0.0.1", 81), publish(h2.address(), 82), ranged)...)
 	near, far := h1.addGuest("near", "shop"), h2.addGuest("far", "shop")
 	w.serveEcho(web.Namespace, "private", ":8")

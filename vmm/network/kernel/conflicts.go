@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -74,9 +75,9 @@ func conflictContents(conflicts []conflict) contents {
 func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
 	owners := map[uint32]string{}
 	for _, c := range b.conflicts {
-		r := &logv1.PortConflict{VmUid: c.forward.UID, Port: uint32(c.listener.Address.Port()), Protocol: logv1.Protocol_PROTOCOL_TCP}
+		r := &logv1.PortConflict{VmUid: c.forward.UID, Port: uint32(c.listener.Address.Port()), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
 		if c.forward.Protocol == netplan.UDP {
-			r.Protocol = logv1.Protocol_PROTOCOL_UDP
+			r.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 		}
 		if n := len(list); n == maxConflicts || n > 0 && list[n-1].VmUid == r.VmUid && list[n-1].Port == r.Port && list[n-1].Protocol == r.Protocol {
 			continue

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/router/routerproc"
@@ -202,7 +203,7 @@ type guest struct {
 }
 
 // addGuest returns a guest that works after the next push.
-func (h *host) addGuest(name, network string, ports ...*logv1.PortForward) *guest {
+func (h *host) addGuest(name, network string, ports ...*blixardv1.PortForward) *guest {
 	n, number := networkNumbers[network], len(h.w.table.Endpoints)+2
 	i := &logv1.EndpointInterface{
 		Network: network, Mac: fmt.Sprintf("02:00:00:00:00:%02x", number), Ports: ports,
@@ -236,10 +237,10 @@ func (g *guest) moveTo(target *host) {
 func (g *guest) addresses() []string { return []string{g.Address, g.Address6} }
 
 // publish leads a port of the hosts to the echo server, for TCP and UDP.
-func publish(address string, port uint32) []*logv1.PortForward {
-	return []*logv1.PortForward{
-		{Address: address, HostPort: port, GuestPort: 7, Protocol: logv1.Protocol_PROTOCOL_TCP},
-		{Address: address, HostPort: port, GuestPort: 7, Protocol: logv1.Protocol_PROTOCOL_UDP},
+func publish(address string, port uint32) []*blixardv1.PortForward {
+	return []*blixardv1.PortForward{
+		{Address: address, HostPort: port, GuestPort: 7, Protocol: blixardv1.Protocol_PROTOCOL_TCP},
+		{Address: address, HostPort: port, GuestPort: 7, Protocol: blixardv1.Protocol_PROTOCOL_UDP},
 	}
 }
 

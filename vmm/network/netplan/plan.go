@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Plan is what one host must set up for the routed networks.
@@ -282,10 +283,10 @@ func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
 	return n, spec.GetBridge() == "" && n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()
 }
 
-func parsePorts(protocol logv1.Protocol, first, count uint32) (r Ports, ok bool) {
+func parsePorts(protocol blixardv1.Protocol, first, count uint32) (r Ports, ok bool) {
 	last := uint64(first) + uint64(max(count, 1)) - 1
 	r = Ports{TCP, uint16(first), uint16(last)}
-	if protocol == logv1.Protocol_PROTOCOL_UDP {
+	if protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		r.Protocol = UDP
 	}
 	return r, first > 0 && last <= math.MaxUint16

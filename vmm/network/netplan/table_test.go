@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -27,7 +28,7 @@ func peer(id uint64) *logv1.Peer {
 	}
 }
 
-func endpoint(name string, number int, node uint64, ports ...*logv1.PortForward) *logv1.Endpoint {
+func endpoint(name string, number int, node uint64, ports ...*blixardv1.PortForward) *logv1.Endpoint {
 	return &logv1.Endpoint{Uid: name, Name: name, NodeId: node, Interfaces: []*logv1.EndpointInterface{{
 		Network: "default", Mac: fmt.Sprintf("02:00:00:00:00:%02x", number), Ports: ports, Aliases: []string{"any"},
 		Address: fmt.Sprintf("10.1.0.%d", number), Address6: fmt.Sprintf("fd00:1::%d", number),
@@ -49,13 +50,13 @@ func TestAddressBelongsToOneHost(t *testing.T) {
 
 func TestForwards(t *testing.T) {
 	for _, c := range []struct {
-		port *logv1.PortForward
+		port *blixardv1.PortForward
 		want []string
 	}{
-		{&logv1.PortForward{HostPort: 80, GuestPort: 8080}, []string{"0.0.0.0 80 10.1.0.2:8080", ":: 80 [fd00:1::2]:8080"}},
-		{&logv1.PortForward{Address: "::1", HostPort: 65534, GuestPort: 7, Count: 2}, []string{"::1 65534 [fd00:1::2]:7", "::1 65535 [fd00:1::2]:8"}},
-		{&logv1.PortForward{HostPort: 80, GuestPort: 65535, Count: 2}, nil},
-		{&logv1.PortForward{Address: "localhost", HostPort: 80, GuestPort: 80}, nil},
+		{&blixardv1.PortForward{HostPort: 80, GuestPort: 8080}, []string{"0.0.0.0 80 10.1.0.2:8080", ":: 80 [fd00:1::2]:8080"}},
+		{&blixardv1.PortForward{Address: "::1", HostPort: 65534, GuestPort: 7, Count: 2}, []string{"::1 65534 [fd00:1::2]:7", "::1 65535 [fd00:1::2]:8"}},
+		{&blixardv1.PortForward{HostPort: 80, GuestPort: 65535, Count: 2}, nil},
+		{&blixardv1.PortForward{Address: "localhost", HostPort: 80, GuestPort: 80}, nil},
 	} {
 		table := netplan.NewTable(1)
 		table.Apply(&logv1.NetworkTable{Endpoints: []*logv1.Endpoint{endpoint("web", 2, 2, c.port)}})
@@ -141,7 +142,7 @@ func TestChangesLeadToPlanOfRows(t *testing.T) {
 		name, node := rapid.SampledFrom([]string{"a", "b", "c"}), rapid.Uint64Range(0, 3)
 		t.Repeat(map[string]func(*rapid.T){
 			"apply": func(t *rapid.T) {
-				port := &logv1.PortForward{HostPort: rapid.Uint32Range(0, 2).Draw(t, "port"), GuestPort: 7}
+				port := &blixardv1.PortForward{HostPort: rapid.Uint32Range(0, 2).Draw(t, "port"), GuestPort: 7}
 				table.Apply(&logv1.NetworkTable{
 					Full:             rapid.IntRange(0, 9).Draw(t, "full") == 0,
 					RemovedEndpoints: rapid.SliceOfN(name, 0, 1).Draw(t, "removed"), RemovedPeers: rapid.SliceOfN(node, 0, 1).Draw(t, "left"),

@@ -13,6 +13,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/gateway"
 	"github.com/blixard/blixard/vmm/network/netplan"
@@ -140,7 +141,7 @@ func publishedPorts(t *netplan.Table, guest netip.Addr) (list []netplan.Ports) {
 	m, _ := t.MemberAt(guest)
 	for _, p := range m.Interface.GetPorts() {
 		r := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.GuestPort), Last: uint16(p.GuestPort + max(p.Count, 1) - 1)}
-		if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 			r.Protocol = netplan.UDP
 		}
 		list = append(list, r)

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -109,7 +110,7 @@ func TestWayOut(t *testing.T) {
 	outside := r.newNeighbour()
 	web, safe := r.addGuest("web", "shop", 1), r.addGuest("safe", "vault", 1)
 	port := freePort(t)
-	r.addGuest("db", "default", 2, &logv1.PortForward{HostPort: port, GuestPort: 7})
+	r.addGuest("db", "default", 2, &blixardv1.PortForward{HostPort: port, GuestPort: 7})
 	r.rows.Peers[0].Addresses = []string{"192.0.2.1/24"}
 	r.update(1, 2)
 	r.serveEcho()
@@ -188,8 +189,8 @@ func (r *rig) newNeighbour() []netip.AddrPort {
 func TestPublishedPortsServeManyClients(t *testing.T) {
 	r := newRig(t)
 	port := freePort(t)
-	r.addGuest("web", "shop", 2, &logv1.PortForward{HostPort: port, GuestPort: 7},
-		&logv1.PortForward{HostPort: port, GuestPort: 7, Protocol: logv1.Protocol_PROTOCOL_UDP})
+	r.addGuest("web", "shop", 2, &blixardv1.PortForward{HostPort: port, GuestPort: 7},
+		&blixardv1.PortForward{HostPort: port, GuestPort: 7, Protocol: blixardv1.Protocol_PROTOCOL_UDP})
 	var clients sync.WaitGroup
 	for range 200 {
 		clients.Go(func() {
@@ -214,7 +215,7 @@ func TestProgramKeepsItsPort(t *testing.T) {
 	port := freePort(t)
 	program, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 	r.must(err)
-	r.addGuest("web", "shop", 1, &logv1.PortForward{HostPort: port, GuestPort: 7})
+	r.addGuest("web", "shop", 1, &blixardv1.PortForward{HostPort: port, GuestPort: 7})
 	if c := r.check(1).PortConflicts; len(c) != 1 || c[0].VmUid != "web" || !strings.HasSuffix(c[0].Program, fmt.Sprintf("(pid %d)", os.Getpid())) {
 		t.Errorf("got %v", c)
 	}
@@ -230,10 +231,10 @@ func TestProgramKeepsItsPort(t *testing.T) {
 
 func TestRouterWithOldTableGivesUpPorts(t *testing.T) {
 	r := newRig(t)
-	port := &logv1.PortForward{HostPort: freePort(t), GuestPort: 7}
+	port := &blixardv1.PortForward{HostPort: freePort(t), GuestPort: 7}
 	lost, replacement := r.addGuest("lost", "shop", 1, port), r.addGuest("replacement", "shop", 2)
 	lost.link.close()
-	lost.row.Interfaces[0].Ports, replacement.row.Interfaces[0].Ports = nil, []*logv1.PortForward{port}
+	lost.row.Interfaces[0].Ports, replacement.row.Interfaces[0].Ports = nil, []*blixardv1.PortForward{port}
 	r.update(2)
 	for range 3 {
 		r.check(1)
@@ -268,7 +269,7 @@ func TestHostsProbeEachOther(t *testing.T) {
 func TestOtherHostsReachOnlyPublishedPorts(t *testing.T) {
 	r := newRig(t)
 	closed := r.addGuest("closed", "vault", 1)
-	open := r.addGuest("open", "shop", 1, &logv1.PortForward{HostPort: freePort(t), GuestPort: 7})
+	open := r.addGuest("open", "shop", 1, &blixardv1.PortForward{HostPort: freePort(t), GuestPort: 7})
 	for _, g := range []*guest{closed, open} {
 		c, err := r.hosts[2].dialGuest(t.Context(), netplan.UDP, netip.AddrPortFrom(g.address, 9))
 		r.must(err)
@@ -289,8 +290,8 @@ func TestOtherHostsReachOnlyPublishedPorts(t *testing.T) {
 func TestClientsOfOneVMLeaveRoomForOthers(t *testing.T) {
 	r := newRig(t)
 	busy, other := freePort(t), freePort(t)
-	g := r.addGuest("busy", "shop", 1, &logv1.PortForward{HostPort: busy, GuestPort: 7})
-	r.addGuest("other", "shop", 1, &logv1.PortForward{HostPort: other, GuestPort: 7})
+	g := r.addGuest("busy", "shop", 1, &blixardv1.PortForward{HostPort: busy, GuestPort: 7})
+	r.addGuest("other", "shop", 1, &blixardv1.PortForward{HostPort: other, GuestPort: 7})
 	for port, l := range r.hosts[1].ports.ports {
 		for port.uid == "busy" && l.clients.acquire() {
 		}

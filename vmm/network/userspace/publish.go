@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
@@ -131,9 +132,9 @@ func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*l
 			if l == nil || l.conflict == "" {
 				continue
 			}
-			c := &logv1.PortConflict{VmUid: f.UID, Port: uint32(port), Protocol: logv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
+			c := &logv1.PortConflict{VmUid: f.UID, Port: uint32(port), Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
 			if conflicts = append(conflicts, c); f.Protocol == netplan.UDP {
-				c.Protocol = logv1.Protocol_PROTOCOL_UDP
+				c.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 			}
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/gateway"
 	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -136,7 +137,7 @@ func (r *rig) check(node uint64) *logv1.HostNetwork {
 	return report
 }
 
-func (r *rig) addGuest(name, network string, node uint64, ports ...*logv1.PortForward) *guest {
+func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.PortForward) *guest {
 	n, number := networkNumbers[network], len(r.rows.Endpoints)+2
 	g := &guest{
 		address: netip.AddrFrom4([4]byte{10, byte(n), 0, byte(number)}), address6: netip.MustParseAddr(r.address6(n, number)),

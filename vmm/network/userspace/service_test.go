@@ -13,6 +13,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
@@ -21,7 +22,7 @@ func (r *rig) addReplica(name string, node uint64, port uint32) *guest {
 	g := r.addGuest(name, "shop", node)
 	i := g.row.Interfaces[0]
 	i.ServiceAddress, i.ServiceAddress6 = "10.211.0.100", r.address6(211, 100)
-	i.Ports = []*logv1.PortForward{{Address: "127.0.0.1", HostPort: port, GuestPort: 8}}
+	i.Ports = []*blixardv1.PortForward{{Address: "127.0.0.1", HostPort: port, GuestPort: 8}}
 	g.row.Service, g.row.Replica = "web", logv1.ReplicaState_REPLICA_STATE_SERVING
 	for _, a := range []netip.Addr{g.address, g.address6} {
 		_, streams, err := g.listen(netip.AddrPortFrom(a, 8))

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -41,7 +41,7 @@ func CheckOwner(u shim.User) error {
 }
 
 // Add records that a user has granted a share.
-func (g Grants) Add(sh *logv1.Share, u shim.User) error {
+func (g Grants) Add(sh *blixardv1.Share, u shim.User) error {
 	grantsLock.Lock()
 	defer grantsLock.Unlock()
 	if err := durable.MkdirAll(string(g), 0o700); err != nil {
@@ -51,12 +51,12 @@ func (g Grants) Add(sh *logv1.Share, u shim.User) error {
 	return durable.WriteFile(g.path(sh), text, 0o600)
 }
 
-func (g Grants) path(sh *logv1.Share) string {
+func (g Grants) path(sh *blixardv1.Share) string {
 	return filepath.Join(string(g), fmt.Sprintf("%s-%t-%x", sh.User, sh.ReadOnly, sha256.Sum256([]byte(sh.Source))))
 }
 
 // Owner returns the user who has granted a share, without the groups that the account has lost since.
-func (g Grants) Owner(sh *logv1.Share) (*shim.User, error) {
+func (g Grants) Owner(sh *blixardv1.Share) (*shim.User, error) {
 	text, err := os.ReadFile(g.path(sh))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("the user %s of this host has not shared %s: create the VM on this host as that user", sh.User, sh.Source)
@@ -95,7 +95,7 @@ func accountGroups(uid string) (ids []uint32) {
 
 // Sweep deletes the grants that were added before a time, except those of the shares that inUse returns.
 // Sweep calls inUse only if a grant exists.
-func (g Grants) Sweep(before time.Time, inUse func() ([]*logv1.Share, error)) error {
+func (g Grants) Sweep(before time.Time, inUse func() ([]*blixardv1.Share, error)) error {
 	entries, _ := os.ReadDir(string(g)) // the first grant creates the directory
 	if len(entries) == 0 {
 		return nil

@@ -7,12 +7,12 @@ import (
 	"testing"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 func TestSweepDeletesOnlyOldUnusedGrants(t *testing.T) {
-	g, used, unused := Grants(t.TempDir()), &logv1.Share{User: "7", Source: "/a"}, &logv1.Share{User: "7", Source: "/b"}
+	g, used, unused := Grants(t.TempDir()), &blixardv1.Share{User: "7", Source: "/a"}, &blixardv1.Share{User: "7", Source: "/b"}
 	if err := errors.Join(g.Add(used, shim.User{UID: 7}), g.Add(unused, shim.User{UID: 7})); err != nil {
 		t.Fatal(err)
 	}
@@ -21,7 +21,7 @@ func TestSweepDeletesOnlyOldUnusedGrants(t *testing.T) {
 		failure error
 		stays   bool
 	}{{-time.Hour, nil, true}, {time.Hour, errors.New("no leader"), true}, {time.Hour, nil, false}} {
-		err := g.Sweep(time.Now().Add(c.age), func() ([]*logv1.Share, error) { return []*logv1.Share{used}, c.failure })
+		err := g.Sweep(time.Now().Add(c.age), func() ([]*blixardv1.Share, error) { return []*blixardv1.Share{used}, c.failure })
 		_, lost := g.Owner(used)
 		if _, gone := g.Owner(unused); !errors.Is(err, c.failure) || lost != nil || (gone == nil) != c.stays {
 			t.Errorf("%+v: %v; the used grant: %v; the unused one: %v", c, err, lost, gone)
@@ -30,7 +30,7 @@ func TestSweepDeletesOnlyOldUnusedGrants(t *testing.T) {
 }
 
 func TestOwnerHasOnlyTheGroupsOfTheCaller(t *testing.T) {
-	g, share := Grants(t.TempDir()), &logv1.Share{User: "0", Source: "/a"} // the account has the group 0
+	g, share := Grants(t.TempDir()), &blixardv1.Share{User: "0", Source: "/a"} // the account has the group 0
 	if err := g.Add(share, shim.User{GID: 5555, Groups: []uint32{6666}}); err != nil {
 		t.Fatal(err)
 	}

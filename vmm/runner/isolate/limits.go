@@ -24,7 +24,7 @@ const defaultShares = 1024
 
 // LimitsOf returns the cgroup limits of a VM.
 func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
-	memory, cpus := a.GetSpec().GetMemoryMib(), uint64(max(a.GetSpec().GetVcpus(), 1))
+	memory, cpus := a.GetSpec().MemoryMiB(), uint64(max(a.GetSpec().GetVcpus(), 1))
 	if memory == 0 {
 		memory = 512
 	}

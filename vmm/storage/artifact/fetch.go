@@ -9,6 +9,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Fetcher opens a stream of an artifact. Ensure passes one address at a time, verifies the data,
@@ -35,7 +36,7 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 		return fmt.Errorf("%w: %s, and no node is known to have it: push the image again", ErrMissing, a.Digest)
 	}
 	defer s.lockDigest(a.Digest)()
-	if have, ok := s.Has(a.Digest); ok && have == a.Size {
+	if have, ok := s.Has(a.Digest); ok && have == a.SizeBytes {
 		return nil // a concurrent call has fetched it
 	}
 	for _, pause := range retryDelays {
@@ -52,15 +53,15 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 }
 
 // checkStored returns an error unless the store has the artifact with the right content and size.
-func (s *Store) checkStored(ctx context.Context, a *logv1.Artifact) error {
+func (s *Store) checkStored(ctx context.Context, a *blixardv1.ImageRef) error {
 	f, err := s.Open(ctx, a.Digest)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	st, err := f.Stat()
-	if err == nil && uint64(st.Size()) != a.Size {
-		return fmt.Errorf("artifact %s has %d bytes, not %d as in the VM's spec: correct the spec", a.Digest, st.Size(), a.Size)
+	if err == nil && uint64(st.Size()) != a.SizeBytes {
+		return fmt.Errorf("artifact %s has %d bytes, not %d as in the VM's spec: correct the spec", a.Digest, st.Size(), a.SizeBytes)
 	}
 	return err
 }
@@ -78,11 +79,11 @@ func (s *Store) tryAddresses(ctx context.Context, fetcher Fetcher, source *logv1
 	return fmt.Errorf("fetch artifact %s: %s", shortDigest(source.Artifact.Digest), strings.Join(words, "; "))
 }
 
-func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, a *logv1.Artifact) error {
+func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, a *blixardv1.ImageRef) error {
 	r, err := fetcher.Fetch(ctx, &logv1.ArtifactSource{Artifact: a, Addresses: []string{address}})
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	return s.Put(ctx, r, a.Digest, a.Size)
+	return s.Put(ctx, r, a.Digest, a.SizeBytes)
 }

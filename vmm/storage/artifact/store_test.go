@@ -18,6 +18,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -124,7 +125,7 @@ func TestHostileDigestsAreRefused(t *testing.T) {
 		strings.Repeat("a", 63) + "/", strings.Repeat("a", 63) + "\x00", strings.Repeat("../", 22)[:64], "sha256:" + strings.Repeat("a", 57),
 	} {
 		_, openErr := s.Open(ctx, d)
-		ensureErr := s.Ensure(ctx, nil, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: d}})
+		ensureErr := s.Ensure(ctx, nil, &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: d}})
 		for _, err := range []error{s.Put(ctx, strings.NewReader(""), d, 0), s.Delete(d), openErr, ensureErr} {
 			if !errors.Is(err, ErrDigest) {
 				t.Errorf("%q: %v", d, err)
@@ -212,7 +213,7 @@ func TestEnsureTriesEveryAddress(t *testing.T) {
 	b := []byte("an initrd")
 	p := &peers{have: map[string][]byte{"liar:1": []byte("something"), "good:1": b}}
 	source := &logv1.ArtifactSource{
-		Artifact:  &logv1.Artifact{Digest: digestOf(b), Size: uint64(len(b))},
+		Artifact:  &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))},
 		Addresses: []string{"down:1", "liar:1", "good:1"},
 	}
 	var wait sync.WaitGroup
@@ -236,7 +237,7 @@ func TestEnsureSaysWhoSaidWhat(t *testing.T) {
 	retryDelays = []time.Duration{0, time.Millisecond}
 	s := open(t, t.TempDir())
 	b := []byte("an initrd")
-	source := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(b), Size: uint64(len(b))}, Addresses: []string{"down:1", "liar:1"}}
+	source := &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))}, Addresses: []string{"down:1", "liar:1"}}
 	p := &peers{have: map[string][]byte{"liar:1": []byte("something")}}
 	err := s.Ensure(ctx, p, source)
 	if err == nil || !strings.Contains(err.Error(), "down:1: connection refused") || !strings.Contains(err.Error(), "liar:1: corrupt") {
@@ -247,7 +248,7 @@ func TestEnsureSaysWhoSaidWhat(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, s, b)
-	source.Artifact.Size++
+	source.Artifact.SizeBytes++
 	if err := s.Ensure(ctx, p, source); err == nil {
 		t.Fatal("a size that is not the artifact's was taken")
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/apierr"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -30,11 +29,10 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 	if err := d.Validate(); err != nil {
 		return err
 	}
-	record, _ := resource.SpecRecord(d.Spec, false) // Validate has converted the spec before
 	if uid == "" {
 		uid = d.Name
 	}
-	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: record}, pins)
+	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: d.Spec}, pins)
 	if errors.Is(err, nixflake.ErrSource) {
 		return failure.Usagef("the VM is not built by Nix: render needs nixos or flake in the spec")
 	}

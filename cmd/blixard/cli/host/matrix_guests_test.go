@@ -73,7 +73,7 @@ func TestMatrixGuests(t *testing.T) {
 				`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[4]q; }`,
 				root, matrixInput(t, "nixpkgs"), matrixInput(t, "microvm"), name))
 			config, err := guest.Config.Record()
-			if err != nil || len(guest.Problems) > 0 || config.MemoryMib != want.memoryMiB || !slices.Equal(config.HostPaths, want.paths) {
+			if err != nil || len(guest.Problems) > 0 || config.MemoryMiB() != want.memoryMiB || !slices.Equal(config.HostPaths, want.paths) {
 				t.Errorf("%v, %q: %v", err, guest.Problems, config)
 			}
 
@@ -98,7 +98,7 @@ func TestMatrixGuests(t *testing.T) {
 				t.Errorf("the volumes are %v, and the other storage is %q", config.Volumes, config.OtherStorage)
 			}
 			for _, v := range config.Volumes {
-				checkFormat(t, runner, v.Image, v.SizeMib)
+				checkFormat(t, runner, v.Image, v.SizeMiB())
 			}
 			shares, err := nix.Shares(runner)
 			var onHost []string

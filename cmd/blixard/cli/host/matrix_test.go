@@ -14,9 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -74,8 +72,8 @@ func TestMatrixProject(t *testing.T) {
 	}
 
 	// The flake that a host builds accepts the evaluated values.
-	mail, _ := resource.SpecRecord(e.Vms[1].Spec, false)
-	mail.GetFlake().From = &logv1.Flake_Ref{Ref: "path:" + dir}
+	mail := proto.CloneOf(e.Vms[1].Spec)
+	mail.GetFlake().From = &blixardv1.Flake_Ref{Ref: "path:" + dir}
 	files, err := nixflake.Render("c", nixflake.VM{Name: "mail", Spec: mail}, nixflake.Pins{})
 	if err != nil {
 		t.Fatal(err)

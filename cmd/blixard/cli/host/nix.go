@@ -15,7 +15,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/nix"
 )
 
@@ -62,15 +61,14 @@ func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected
 	if err != nil {
 		return e, err
 	}
-	record, _ := resource.SpecRecord(d.Spec, false) // a spec with only a flake always converts
 	selection := nix.Selection{Only: selected.GetOnly(), Skip: selected.GetSkip()}
-	l.project, err = l.builder.Evaluate(ctx, record.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
+	l.project, err = l.builder.Evaluate(ctx, d.Spec.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(contents[digest])), nil
 	})
 	if err != nil {
 		return e, draft.NixFailure(err)
 	}
-	vms, err := daemon.FlakeVMs(record.GetFlake(), l.project)
+	vms, err := daemon.FlakeVMs(d.Spec.GetFlake(), l.project)
 	return draft.EvaluatedFlake{Project: l.project.Name, Vms: vms, Skipped: l.project.Skipped, Unreadable: l.project.Unreadable}, err
 }
 

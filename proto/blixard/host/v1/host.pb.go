@@ -999,7 +999,7 @@ func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
 	return nil
 }
 
-func (x *WriteArtifactRequest) GetArtifact() *v1.Artifact {
+func (x *WriteArtifactRequest) GetArtifact() *v11.ImageRef {
 	if x != nil {
 		if x, ok := x.Part.(*WriteArtifactRequest_Artifact); ok {
 			return x.Artifact
@@ -1022,7 +1022,7 @@ type isWriteArtifactRequest_Part interface {
 }
 
 type WriteArtifactRequest_Artifact struct {
-	Artifact *v1.Artifact `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
+	Artifact *v11.ImageRef `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
 }
 
 type WriteArtifactRequest_Data struct {
@@ -1115,7 +1115,7 @@ func (x *ReadClosureRequest) GetStorePath() string {
 
 type EvaluateFlakeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Flake *v1.Flake              `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
+	Flake *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
 	// The nodes that have the flake, if it is packed.
 	Addresses     []string         `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	Selection     *v11.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
@@ -1153,7 +1153,7 @@ func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *EvaluateFlakeRequest) GetFlake() *v1.Flake {
+func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
 	if x != nil {
 		return x.Flake
 	}
@@ -1549,7 +1549,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xb0\x01\n" +
@@ -1602,17 +1602,17 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12!\n" +
 	"\fmigration_id\x18\x02 \x01(\x04R\vmigrationId\"-\n" +
 	"\x13ReadArtifactRequest\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\"l\n" +
-	"\x14WriteArtifactRequest\x126\n" +
-	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\bartifact\x12\x14\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\"h\n" +
+	"\x14WriteArtifactRequest\x122\n" +
+	"\bartifact\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\bartifact\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
 	"\x04part\"\x17\n" +
 	"\x15WriteArtifactResponse\"3\n" +
 	"\x12ReadClosureRequest\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x01 \x01(\tR\tstorePath\"\x98\x01\n" +
-	"\x14EvaluateFlakeRequest\x12+\n" +
-	"\x05flake\x18\x01 \x01(\v2\x15.blixard.log.v1.FlakeR\x05flake\x12\x1c\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\"\x94\x01\n" +
+	"\x14EvaluateFlakeRequest\x12'\n" +
+	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x125\n" +
 	"\tselection\x18\x03 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\"R\n" +
 	"\x15EvaluateFlakeResponse\x129\n" +
@@ -1701,8 +1701,8 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*v11.DiskMoment)(nil),             // 30: blixard.v1.DiskMoment
 	(*v1.SnapshotImage)(nil),           // 31: blixard.log.v1.SnapshotImage
 	(*v1.OrphanedDisk)(nil),            // 32: blixard.log.v1.OrphanedDisk
-	(*v1.Artifact)(nil),                // 33: blixard.log.v1.Artifact
-	(*v1.Flake)(nil),                   // 34: blixard.log.v1.Flake
+	(*v11.ImageRef)(nil),               // 33: blixard.v1.ImageRef
+	(*v11.Flake)(nil),                  // 34: blixard.v1.Flake
 	(*v11.VMSelection)(nil),            // 35: blixard.v1.VMSelection
 	(*v11.EvaluateFlakeResponse)(nil),  // 36: blixard.v1.EvaluateFlakeResponse
 	(*v11.ProfileNodeRequest)(nil),     // 37: blixard.v1.ProfileNodeRequest
@@ -1716,8 +1716,8 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	29, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
 	31, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
 	32, // 7: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	33, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
-	34, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
+	33, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	34, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
 	35, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
 	36, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
 	37, // 12: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest

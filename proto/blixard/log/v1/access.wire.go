@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-2055) + uint(2055-len(file_blixard_log_v1_access_proto_rawDesc))
 
-func (x *Credential) sizeWire() (n int) {
+func (x *Credential) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -25,43 +26,43 @@ func (x *Credential) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Credential) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Credential) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.LocalUser) > 0 {
-		i = putString(b, i, x.LocalUser)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.LocalUser)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Token) > 0 {
-		i = putString(b, i, x.Token)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Token)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Key)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Credential) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Credential) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Key = r.string()
+			x.Key = r.Text()
 		case 18:
-			x.Token = r.string()
+			x.Token = r.Text()
 		case 26:
-			x.LocalUser = r.string()
+			x.LocalUser = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Credential) shallow() *Credential {
+func (x *Credential) ShallowCopy() *Credential {
 	if x == nil {
 		return nil
 	}
@@ -69,28 +70,28 @@ func (x *Credential) shallow() *Credential {
 		Key:           x.Key,
 		Token:         x.Token,
 		LocalUser:     x.LocalUser,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Credential) clone() *Credential {
-	if x = x.shallow(); x == nil {
+func (x *Credential) DeepCopy() *Credential {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Credential) equal(y *Credential) bool {
+func (x *Credential) EqualTo(y *Credential) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Key == y.Key &&
 		x.Token == y.Token &&
 		x.LocalUser == y.LocalUser &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Authority) sizeWire() (n int) {
+func (x *Authority) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -113,81 +114,81 @@ func (x *Authority) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Evictions {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Authority) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Authority) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Evictions) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Evictions[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Evictions[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	for k := len(x.RetiredSecretIds) - 1; k >= 0; k-- {
-		i = putBytes(b, i, x.RetiredSecretIds[k])
-		i = putVarint(b, i, uint64(len(x.RetiredSecretIds[k])))
-		i = putVarint(b, i, 50)
+		i = wire.PutBytes(b, i, x.RetiredSecretIds[k])
+		i = wire.PutVarint(b, i, uint64(len(x.RetiredSecretIds[k])))
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.SecretId) > 0 {
-		i = putBytes(b, i, x.SecretId)
-		i = putVarint(b, i, uint64(len(x.SecretId)))
-		i = putVarint(b, i, 42)
+		i = wire.PutBytes(b, i, x.SecretId)
+		i = wire.PutVarint(b, i, uint64(len(x.SecretId)))
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.RetiredCas) - 1; k >= 0; k-- {
-		i = putBytes(b, i, x.RetiredCas[k])
-		i = putVarint(b, i, uint64(len(x.RetiredCas[k])))
-		i = putVarint(b, i, 34)
+		i = wire.PutBytes(b, i, x.RetiredCas[k])
+		i = wire.PutVarint(b, i, uint64(len(x.RetiredCas[k])))
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.PrivateKey) > 0 {
-		i = putBytes(b, i, x.PrivateKey)
-		i = putVarint(b, i, uint64(len(x.PrivateKey)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.PrivateKey)
+		i = wire.PutVarint(b, i, uint64(len(x.PrivateKey)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Certificate) > 0 {
-		i = putBytes(b, i, x.Certificate)
-		i = putVarint(b, i, uint64(len(x.Certificate)))
-		i = putVarint(b, i, 10)
+		i = wire.PutBytes(b, i, x.Certificate)
+		i = wire.PutVarint(b, i, uint64(len(x.Certificate)))
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Authority) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Authority) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Certificate = r.bytes()
+			x.Certificate = r.Bytes()
 		case 18:
-			x.PrivateKey = r.bytes()
+			x.PrivateKey = r.Bytes()
 		case 24:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 34:
-			x.RetiredCas = append(x.RetiredCas, r.bytes())
+			x.RetiredCas = append(x.RetiredCas, r.Bytes())
 		case 42:
-			x.SecretId = r.bytes()
+			x.SecretId = r.Bytes()
 		case 50:
-			x.RetiredSecretIds = append(x.RetiredSecretIds, r.bytes())
+			x.RetiredSecretIds = append(x.RetiredSecretIds, r.Bytes())
 		case 58:
-			x.Evictions = append(x.Evictions, readInto(new(Eviction), r.nested()))
+			x.Evictions = append(x.Evictions, wire.ReadInto(new(Eviction), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Authority) shallow() *Authority {
+func (x *Authority) ShallowCopy() *Authority {
 	if x == nil {
 		return nil
 	}
@@ -195,34 +196,34 @@ func (x *Authority) shallow() *Authority {
 		Certificate:      x.Certificate,
 		PrivateKey:       x.PrivateKey,
 		Revision:         x.Revision,
-		RetiredCas:       cloneList(x.RetiredCas),
+		RetiredCas:       wire.CloneList(x.RetiredCas),
 		SecretId:         x.SecretId,
-		RetiredSecretIds: cloneList(x.RetiredSecretIds),
-		Evictions:        cloneList(x.Evictions),
-		unknownFields:    cloneList(x.unknownFields),
+		RetiredSecretIds: wire.CloneList(x.RetiredSecretIds),
+		Evictions:        wire.CloneList(x.Evictions),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Authority) clone() *Authority {
-	if x = x.shallow(); x == nil {
+func (x *Authority) DeepCopy() *Authority {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Certificate = cloneList(x.Certificate)
-	x.PrivateKey = cloneList(x.PrivateKey)
+	x.Certificate = wire.CloneList(x.Certificate)
+	x.PrivateKey = wire.CloneList(x.PrivateKey)
 	for i, v := range x.RetiredCas {
-		x.RetiredCas[i] = cloneList(v)
+		x.RetiredCas[i] = wire.CloneList(v)
 	}
-	x.SecretId = cloneList(x.SecretId)
+	x.SecretId = wire.CloneList(x.SecretId)
 	for i, v := range x.RetiredSecretIds {
-		x.RetiredSecretIds[i] = cloneList(v)
+		x.RetiredSecretIds[i] = wire.CloneList(v)
 	}
 	for i, v := range x.Evictions {
-		x.Evictions[i] = v.clone()
+		x.Evictions[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Authority) equal(y *Authority) bool {
+func (x *Authority) EqualTo(y *Authority) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -230,7 +231,7 @@ func (x *Authority) equal(y *Authority) bool {
 		return false
 	}
 	for i, v := range x.RetiredCas {
-		if !(equalList(v, y.RetiredCas[i])) {
+		if !(wire.EqualList(v, y.RetiredCas[i])) {
 			return false
 		}
 	}
@@ -238,7 +239,7 @@ func (x *Authority) equal(y *Authority) bool {
 		return false
 	}
 	for i, v := range x.RetiredSecretIds {
-		if !(equalList(v, y.RetiredSecretIds[i])) {
+		if !(wire.EqualList(v, y.RetiredSecretIds[i])) {
 			return false
 		}
 	}
@@ -246,18 +247,18 @@ func (x *Authority) equal(y *Authority) bool {
 		return false
 	}
 	for i, v := range x.Evictions {
-		if !(v.equal(y.Evictions[i])) {
+		if !(v.EqualTo(y.Evictions[i])) {
 			return false
 		}
 	}
-	return equalList(x.Certificate, y.Certificate) &&
-		equalList(x.PrivateKey, y.PrivateKey) &&
+	return wire.EqualList(x.Certificate, y.Certificate) &&
+		wire.EqualList(x.PrivateKey, y.PrivateKey) &&
 		x.Revision == y.Revision &&
-		equalList(x.SecretId, y.SecretId) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.SecretId, y.SecretId) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Eviction) sizeWire() (n int) {
+func (x *Eviction) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -273,43 +274,43 @@ func (x *Eviction) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Eviction) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Eviction) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.KeysReplaced {
-		i = putBool(b, i, x.KeysReplaced)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.KeysReplaced)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Eviction) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Eviction) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 24:
-			x.KeysReplaced = r.varint() != 0
+			x.KeysReplaced = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Eviction) shallow() *Eviction {
+func (x *Eviction) ShallowCopy() *Eviction {
 	if x == nil {
 		return nil
 	}
@@ -317,28 +318,28 @@ func (x *Eviction) shallow() *Eviction {
 		Name:          x.Name,
 		NodeId:        x.NodeId,
 		KeysReplaced:  x.KeysReplaced,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Eviction) clone() *Eviction {
-	if x = x.shallow(); x == nil {
+func (x *Eviction) DeepCopy() *Eviction {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Eviction) equal(y *Eviction) bool {
+func (x *Eviction) EqualTo(y *Eviction) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.NodeId == y.NodeId &&
 		x.KeysReplaced == y.KeysReplaced &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *User) sizeWire() (n int) {
+func (x *User) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -355,65 +356,65 @@ func (x *User) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *User) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *User) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Key)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Role != 0 {
-		i = putVarint(b, i, uint64(x.Role))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Role))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *User) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *User) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Role = Role(r.varint())
+			x.Role = Role(r.Varint())
 		case 26:
-			x.Key = r.string()
+			x.Key = r.Text()
 		case 32:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 42:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *User) shallow() *User {
+func (x *User) ShallowCopy() *User {
 	if x == nil {
 		return nil
 	}
@@ -423,19 +424,19 @@ func (x *User) shallow() *User {
 		Key:           x.Key,
 		NodeId:        x.NodeId,
 		CreateTime:    x.CreateTime,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *User) clone() *User {
-	if x = x.shallow(); x == nil {
+func (x *User) DeepCopy() *User {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
 	return x
 }
 
-func (x *User) equal(y *User) bool {
+func (x *User) EqualTo(y *User) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -443,11 +444,11 @@ func (x *User) equal(y *User) bool {
 		x.Role == y.Role &&
 		x.Key == y.Key &&
 		x.NodeId == y.NodeId &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Token) sizeWire() (n int) {
+func (x *Token) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -473,7 +474,7 @@ func (x *Token) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Deadline))
 	}
 	if x.ExpireTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.ExpireTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.ExpireTime))
 	}
 	if len(x.Creator) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Creator))
@@ -481,84 +482,84 @@ func (x *Token) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Token) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Token) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Creator) > 0 {
-		i = putString(b, i, x.Creator)
-		i = putVarint(b, i, 74)
+		i = wire.PutString(b, i, x.Creator)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.ExpireTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.ExpireTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.ExpireTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Deadline != 0 {
-		i = putVarint(b, i, uint64(x.Deadline))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Deadline))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.NodeRole != 0 {
-		i = putVarint(b, i, uint64(x.NodeRole))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.NodeRole))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Role != 0 {
-		i = putVarint(b, i, uint64(x.Role))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Role))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Kind != 0 {
-		i = putVarint(b, i, uint64(x.Kind))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Hash) > 0 {
-		i = putString(b, i, x.Hash)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Hash)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Token) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Token) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Hash = r.string()
+			x.Hash = r.Text()
 		case 16:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 24:
-			x.Kind = TokenKind(r.varint())
+			x.Kind = TokenKind(r.Varint())
 		case 34:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 40:
-			x.Role = Role(r.varint())
+			x.Role = Role(r.Varint())
 		case 48:
-			x.NodeRole = NodeRole(r.varint())
+			x.NodeRole = NodeRole(r.Varint())
 		case 56:
-			x.Deadline = uint64(r.varint())
+			x.Deadline = uint64(r.Varint())
 		case 66:
-			r.require(x.ExpireTime == nil)
-			x.ExpireTime = r.timestamp()
+			r.Require(x.ExpireTime == nil)
+			x.ExpireTime = r.Timestamp()
 		case 74:
-			x.Creator = r.string()
+			x.Creator = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Token) shallow() *Token {
+func (x *Token) ShallowCopy() *Token {
 	if x == nil {
 		return nil
 	}
@@ -572,19 +573,19 @@ func (x *Token) shallow() *Token {
 		Deadline:      x.Deadline,
 		ExpireTime:    x.ExpireTime,
 		Creator:       x.Creator,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Token) clone() *Token {
-	if x = x.shallow(); x == nil {
+func (x *Token) DeepCopy() *Token {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.ExpireTime = cloneTimestamp(x.ExpireTime)
+	x.ExpireTime = wire.CloneTimestamp(x.ExpireTime)
 	return x
 }
 
-func (x *Token) equal(y *Token) bool {
+func (x *Token) EqualTo(y *Token) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -595,12 +596,12 @@ func (x *Token) equal(y *Token) bool {
 		x.Role == y.Role &&
 		x.NodeRole == y.NodeRole &&
 		x.Deadline == y.Deadline &&
-		equalTimestamp(x.ExpireTime, y.ExpireTime) &&
+		wire.EqualTime(x.ExpireTime, y.ExpireTime) &&
 		x.Creator == y.Creator &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CreateTokenOp) sizeWire() (n int) {
+func (x *CreateTokenOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -625,61 +626,61 @@ func (x *CreateTokenOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CreateTokenOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CreateTokenOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.LifetimeMs != 0 {
-		i = putVarint(b, i, uint64(x.LifetimeMs))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.LifetimeMs))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.NodeRole != 0 {
-		i = putVarint(b, i, uint64(x.NodeRole))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.NodeRole))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Role != 0 {
-		i = putVarint(b, i, uint64(x.Role))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Role))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Kind != 0 {
-		i = putVarint(b, i, uint64(x.Kind))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Hash) > 0 {
-		i = putString(b, i, x.Hash)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Hash)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CreateTokenOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CreateTokenOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Hash = r.string()
+			x.Hash = r.Text()
 		case 16:
-			x.Kind = TokenKind(r.varint())
+			x.Kind = TokenKind(r.Varint())
 		case 26:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 32:
-			x.Role = Role(r.varint())
+			x.Role = Role(r.Varint())
 		case 40:
-			x.NodeRole = NodeRole(r.varint())
+			x.NodeRole = NodeRole(r.Varint())
 		case 48:
-			x.LifetimeMs = uint64(r.varint())
+			x.LifetimeMs = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CreateTokenOp) shallow() *CreateTokenOp {
+func (x *CreateTokenOp) ShallowCopy() *CreateTokenOp {
 	if x == nil {
 		return nil
 	}
@@ -690,18 +691,18 @@ func (x *CreateTokenOp) shallow() *CreateTokenOp {
 		Role:          x.Role,
 		NodeRole:      x.NodeRole,
 		LifetimeMs:    x.LifetimeMs,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CreateTokenOp) clone() *CreateTokenOp {
-	if x = x.shallow(); x == nil {
+func (x *CreateTokenOp) DeepCopy() *CreateTokenOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CreateTokenOp) equal(y *CreateTokenOp) bool {
+func (x *CreateTokenOp) EqualTo(y *CreateTokenOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -711,10 +712,10 @@ func (x *CreateTokenOp) equal(y *CreateTokenOp) bool {
 		x.Role == y.Role &&
 		x.NodeRole == y.NodeRole &&
 		x.LifetimeMs == y.LifetimeMs &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteTokenOp) sizeWire() (n int) {
+func (x *DeleteTokenOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -724,104 +725,104 @@ func (x *DeleteTokenOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteTokenOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteTokenOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *DeleteTokenOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteTokenOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteTokenOp) shallow() *DeleteTokenOp {
+func (x *DeleteTokenOp) ShallowCopy() *DeleteTokenOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteTokenOp{
 		Id:            x.Id,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteTokenOp) clone() *DeleteTokenOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteTokenOp) DeepCopy() *DeleteTokenOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteTokenOp) equal(y *DeleteTokenOp) bool {
+func (x *DeleteTokenOp) EqualTo(y *DeleteTokenOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Id == y.Id &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *LoginOp) sizeWire() (n int) {
+func (x *LoginOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *LoginOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *LoginOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	return i
 }
 
-func (x *LoginOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *LoginOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *LoginOp) shallow() *LoginOp {
+func (x *LoginOp) ShallowCopy() *LoginOp {
 	if x == nil {
 		return nil
 	}
 	return &LoginOp{
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *LoginOp) clone() *LoginOp {
-	if x = x.shallow(); x == nil {
+func (x *LoginOp) DeepCopy() *LoginOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *LoginOp) equal(y *LoginOp) bool {
+func (x *LoginOp) EqualTo(y *LoginOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetRoleOp) sizeWire() (n int) {
+func (x *SetRoleOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -834,64 +835,64 @@ func (x *SetRoleOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetRoleOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetRoleOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Role != 0 {
-		i = putVarint(b, i, uint64(x.Role))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Role))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetRoleOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetRoleOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Role = Role(r.varint())
+			x.Role = Role(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetRoleOp) shallow() *SetRoleOp {
+func (x *SetRoleOp) ShallowCopy() *SetRoleOp {
 	if x == nil {
 		return nil
 	}
 	return &SetRoleOp{
 		Name:          x.Name,
 		Role:          x.Role,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetRoleOp) clone() *SetRoleOp {
-	if x = x.shallow(); x == nil {
+func (x *SetRoleOp) DeepCopy() *SetRoleOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SetRoleOp) equal(y *SetRoleOp) bool {
+func (x *SetRoleOp) EqualTo(y *SetRoleOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Role == y.Role &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteUserOp) sizeWire() (n int) {
+func (x *DeleteUserOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -901,121 +902,121 @@ func (x *DeleteUserOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteUserOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteUserOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteUserOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteUserOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteUserOp) shallow() *DeleteUserOp {
+func (x *DeleteUserOp) ShallowCopy() *DeleteUserOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteUserOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteUserOp) clone() *DeleteUserOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteUserOp) DeepCopy() *DeleteUserOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteUserOp) equal(y *DeleteUserOp) bool {
+func (x *DeleteUserOp) EqualTo(y *DeleteUserOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetAuthorityOp) sizeWire() (n int) {
+func (x *SetAuthorityOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Authority != nil {
-		n += 1 + protowire.SizeBytes(x.Authority.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Authority.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetAuthorityOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetAuthorityOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Authority != nil {
 		{
 			end := i
-			i = x.Authority.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Authority.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetAuthorityOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetAuthorityOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Authority == nil)
-			x.Authority = readInto(new(Authority), r.nested())
+			r.Require(x.Authority == nil)
+			x.Authority = wire.ReadInto(new(Authority), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetAuthorityOp) shallow() *SetAuthorityOp {
+func (x *SetAuthorityOp) ShallowCopy() *SetAuthorityOp {
 	if x == nil {
 		return nil
 	}
 	return &SetAuthorityOp{
 		Authority:     x.Authority,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetAuthorityOp) clone() *SetAuthorityOp {
-	if x = x.shallow(); x == nil {
+func (x *SetAuthorityOp) DeepCopy() *SetAuthorityOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Authority = x.Authority.clone()
+	x.Authority = x.Authority.DeepCopy()
 	return x
 }
 
-func (x *SetAuthorityOp) equal(y *SetAuthorityOp) bool {
+func (x *SetAuthorityOp) EqualTo(y *SetAuthorityOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Authority.equal(y.Authority) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Authority.EqualTo(y.Authority) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetAddressOp) sizeWire() (n int) {
+func (x *SetAddressOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1037,55 +1038,55 @@ func (x *SetAddressOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetAddressOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetAddressOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.MachineAddresses[k])
-		i = putVarint(b, i, 642)
+		i = wire.PutString(b, i, x.MachineAddresses[k])
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.PreviousStart != 0 {
-		i = putVarint(b, i, uint64(x.PreviousStart))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.PreviousStart))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Start != 0 {
-		i = putVarint(b, i, uint64(x.Start))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Start))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *SetAddressOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetAddressOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 24:
-			x.Start = uint64(r.varint())
+			x.Start = uint64(r.Varint())
 		case 32:
-			x.PreviousStart = uint64(r.varint())
+			x.PreviousStart = uint64(r.Varint())
 		case 642:
-			x.MachineAddresses = append(x.MachineAddresses, r.string())
+			x.MachineAddresses = append(x.MachineAddresses, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetAddressOp) shallow() *SetAddressOp {
+func (x *SetAddressOp) ShallowCopy() *SetAddressOp {
 	if x == nil {
 		return nil
 	}
@@ -1094,19 +1095,19 @@ func (x *SetAddressOp) shallow() *SetAddressOp {
 		Address:          x.Address,
 		Start:            x.Start,
 		PreviousStart:    x.PreviousStart,
-		MachineAddresses: cloneList(x.MachineAddresses),
-		unknownFields:    cloneList(x.unknownFields),
+		MachineAddresses: wire.CloneList(x.MachineAddresses),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetAddressOp) clone() *SetAddressOp {
-	if x = x.shallow(); x == nil {
+func (x *SetAddressOp) DeepCopy() *SetAddressOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SetAddressOp) equal(y *SetAddressOp) bool {
+func (x *SetAddressOp) EqualTo(y *SetAddressOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1122,5 +1123,5 @@ func (x *SetAddressOp) equal(y *SetAddressOp) bool {
 		x.Address == y.Address &&
 		x.Start == y.Start &&
 		x.PreviousStart == y.PreviousStart &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -179,7 +180,7 @@ type ContainerConfig struct {
 	User         string            `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
 	StopSignal   string            `protobuf:"bytes,9,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// The HEALTHCHECK of the image, always with a command.
-	Health *Health `protobuf:"bytes,500,opt,name=health,proto3" json:"health,omitempty"`
+	Health *v1.Health `protobuf:"bytes,500,opt,name=health,proto3" json:"health,omitempty"`
 	// Paths that hold data, in order.
 	Volumes []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Such as 80/tcp, in order.
@@ -281,7 +282,7 @@ func (x *ContainerConfig) GetStopSignal() string {
 	return ""
 }
 
-func (x *ContainerConfig) GetHealth() *Health {
+func (x *ContainerConfig) GetHealth() *v1.Health {
 	if x != nil {
 		return x.Health
 	}
@@ -306,12 +307,12 @@ func (x *ContainerConfig) GetExposedPorts() []string {
 type GuestKernel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As uname -r prints it.
-	Version string    `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Kernel  *Artifact `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	Version string       `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Kernel  *v1.ImageRef `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	// Has the kernel's modules and the agent.
-	Initrd *Artifact `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	Initrd *v1.ImageRef `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
 	// An EROFS file system with the modules that guests load on demand. Optional.
-	Modules *Artifact `protobuf:"bytes,500,opt,name=modules,proto3" json:"modules,omitempty"`
+	Modules *v1.ImageRef `protobuf:"bytes,500,opt,name=modules,proto3" json:"modules,omitempty"`
 	// SHA-256 of the agent.
 	Agent      string                 `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
@@ -358,21 +359,21 @@ func (x *GuestKernel) GetVersion() string {
 	return ""
 }
 
-func (x *GuestKernel) GetKernel() *Artifact {
+func (x *GuestKernel) GetKernel() *v1.ImageRef {
 	if x != nil {
 		return x.Kernel
 	}
 	return nil
 }
 
-func (x *GuestKernel) GetInitrd() *Artifact {
+func (x *GuestKernel) GetInitrd() *v1.ImageRef {
 	if x != nil {
 		return x.Initrd
 	}
 	return nil
 }
 
-func (x *GuestKernel) GetModules() *Artifact {
+func (x *GuestKernel) GetModules() *v1.ImageRef {
 	if x != nil {
 		return x.Modules
 	}
@@ -449,7 +450,7 @@ var File_blixard_log_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/artifact.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb7\x03\n" +
+	"\x1dblixard/log/v1/artifact.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb7\x03\n" +
 	"\x0eArtifactRecord\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
@@ -466,7 +467,7 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x1e\n" +
 	"\n" +
 	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\x12>\n" +
-	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xf3\x03\n" +
+	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xef\x03\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
@@ -482,19 +483,19 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"workingDir\x12\x12\n" +
 	"\x04user\x18\b \x01(\tR\x04user\x12\x1f\n" +
 	"\vstop_signal\x18\t \x01(\tR\n" +
-	"stopSignal\x12/\n" +
-	"\x06health\x18\xf4\x03 \x01(\v2\x16.blixard.log.v1.HealthR\x06health\x12\x18\n" +
+	"stopSignal\x12+\n" +
+	"\x06health\x18\xf4\x03 \x01(\v2\x12.blixard.v1.HealthR\x06health\x12\x18\n" +
 	"\avolumes\x18\n" +
 	" \x03(\tR\avolumes\x12$\n" +
 	"\rexposed_ports\x18\x9a\x03 \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x02\n" +
 	"\vGuestKernel\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\tR\aversion\x120\n" +
-	"\x06kernel\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06kernel\x120\n" +
-	"\x06initrd\x18\x03 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x123\n" +
-	"\amodules\x18\xf4\x03 \x01(\v2\x18.blixard.log.v1.ArtifactR\amodules\x12\x14\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
+	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
+	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12/\n" +
+	"\amodules\x18\xf4\x03 \x01(\v2\x14.blixard.v1.ImageRefR\amodules\x12\x14\n" +
 	"\x05agent\x18\x04 \x01(\tR\x05agent\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x16\n" +
@@ -523,18 +524,18 @@ var file_blixard_log_v1_artifact_proto_goTypes = []any{
 	nil,                           // 4: blixard.log.v1.ContainerConfig.EnvEntry
 	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 	(*Tags)(nil),                  // 6: blixard.log.v1.Tags
-	(*Health)(nil),                // 7: blixard.log.v1.Health
-	(*Artifact)(nil),              // 8: blixard.log.v1.Artifact
+	(*v1.Health)(nil),             // 7: blixard.v1.Health
+	(*v1.ImageRef)(nil),           // 8: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_artifact_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
 	6,  // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
 	1,  // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
 	4,  // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
-	7,  // 4: blixard.log.v1.ContainerConfig.health:type_name -> blixard.log.v1.Health
-	8,  // 5: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.log.v1.Artifact
-	8,  // 6: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.log.v1.Artifact
-	8,  // 7: blixard.log.v1.GuestKernel.modules:type_name -> blixard.log.v1.Artifact
+	7,  // 4: blixard.log.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	8,  // 5: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	8,  // 6: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	8,  // 7: blixard.log.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
 	5,  // 8: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 9: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
 	10, // [10:10] is the sub-list for method output_type

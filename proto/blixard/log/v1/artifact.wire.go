@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1487) + uint(1487-len(file_blixard_log_v1_artifact_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1494) + uint(1494-len(file_blixard_log_v1_artifact_proto_rawDesc))
 
-func (x *ArtifactRecord) sizeWire() (n int) {
+func (x *ArtifactRecord) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -33,7 +35,7 @@ func (x *ArtifactRecord) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.References))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.UnusedSince != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.UnusedSince))
@@ -45,129 +47,129 @@ func (x *ArtifactRecord) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.DiskBytes))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
 	}
 	if x.Container != nil {
-		n += 2 + protowire.SizeBytes(x.Container.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Container.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ArtifactRecord) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ArtifactRecord) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Container != nil {
 		{
 			end := i
-			i = x.Container.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Container.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2002)
+		i = wire.PutVarint(b, i, 2002)
 	}
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.DiskBytes != 0 {
-		i = putVarint(b, i, uint64(x.DiskBytes))
-		i = putVarint(b, i, 1760)
+		i = wire.PutVarint(b, i, uint64(x.DiskBytes))
+		i = wire.PutVarint(b, i, 1760)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.UnusedSince != 0 {
-		i = putVarint(b, i, uint64(x.UnusedSince))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.UnusedSince))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.References != 0 {
-		i = putVarint(b, i, uint64(x.References))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.References))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Nodes) > 0 {
 		end := i
 		for k := len(x.Nodes) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Nodes[k]))
+			i = wire.PutVarint(b, i, uint64(x.Nodes[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Size != 0 {
-		i = putVarint(b, i, uint64(x.Size))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Size))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Digest)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ArtifactRecord) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ArtifactRecord) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Digest = r.string()
+			x.Digest = r.Text()
 		case 16:
-			x.Size = uint64(r.varint())
+			x.Size = uint64(r.Varint())
 		case 26:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 34:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Nodes = append(x.Nodes, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Nodes = append(x.Nodes, uint64(r.Varint()))
 			}
 		case 40:
-			x.References = uint32(r.varint())
+			x.References = uint32(r.Varint())
 		case 50:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 56:
-			x.UnusedSince = uint64(r.varint())
+			x.UnusedSince = uint64(r.Varint())
 		case 64:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		case 1760:
-			x.DiskBytes = uint64(r.varint())
+			x.DiskBytes = uint64(r.Varint())
 		case 2002:
-			r.require(x.Container == nil)
-			x.Container = readInto(new(ContainerConfig), r.nested())
+			r.Require(x.Container == nil)
+			x.Container = wire.ReadInto(new(ContainerConfig), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ArtifactRecord) shallow() *ArtifactRecord {
+func (x *ArtifactRecord) ShallowCopy() *ArtifactRecord {
 	if x == nil {
 		return nil
 	}
@@ -175,7 +177,7 @@ func (x *ArtifactRecord) shallow() *ArtifactRecord {
 		Digest:         x.Digest,
 		Size:           x.Size,
 		Name:           x.Name,
-		Nodes:          cloneList(x.Nodes),
+		Nodes:          wire.CloneList(x.Nodes),
 		References:     x.References,
 		CreateTime:     x.CreateTime,
 		UnusedSince:    x.UnusedSince,
@@ -184,21 +186,21 @@ func (x *ArtifactRecord) shallow() *ArtifactRecord {
 		Tags:           x.Tags,
 		ChangeRevision: x.ChangeRevision,
 		Container:      x.Container,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ArtifactRecord) clone() *ArtifactRecord {
-	if x = x.shallow(); x == nil {
+func (x *ArtifactRecord) DeepCopy() *ArtifactRecord {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Tags = x.Tags.clone()
-	x.Container = x.Container.clone()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Tags = x.Tags.DeepCopy()
+	x.Container = x.Container.DeepCopy()
 	return x
 }
 
-func (x *ArtifactRecord) equal(y *ArtifactRecord) bool {
+func (x *ArtifactRecord) EqualTo(y *ArtifactRecord) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -214,17 +216,17 @@ func (x *ArtifactRecord) equal(y *ArtifactRecord) bool {
 		x.Size == y.Size &&
 		x.Name == y.Name &&
 		x.References == y.References &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.UnusedSince == y.UnusedSince &&
 		x.Revision == y.Revision &&
 		x.DiskBytes == y.DiskBytes &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
-		x.Container.equal(y.Container) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Container.EqualTo(y.Container) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ContainerConfig) sizeWire() (n int) {
+func (x *ContainerConfig) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -263,145 +265,145 @@ func (x *ContainerConfig) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	if x.Health != nil {
-		n += 2 + protowire.SizeBytes(x.Health.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Health.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ContainerConfig) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ContainerConfig) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Health != nil {
 		{
 			end := i
-			i = x.Health.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Health.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 4002)
+		i = wire.PutVarint(b, i, 4002)
 	}
 	for k := len(x.ExposedPorts) - 1; k >= 0; k-- {
-		i = putString(b, i, x.ExposedPorts[k])
-		i = putVarint(b, i, 3282)
+		i = wire.PutString(b, i, x.ExposedPorts[k])
+		i = wire.PutVarint(b, i, 3282)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Volumes[k])
-		i = putVarint(b, i, 82)
+		i = wire.PutString(b, i, x.Volumes[k])
+		i = wire.PutVarint(b, i, 82)
 	}
 	if len(x.StopSignal) > 0 {
-		i = putString(b, i, x.StopSignal)
-		i = putVarint(b, i, 74)
+		i = wire.PutString(b, i, x.StopSignal)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if len(x.User) > 0 {
-		i = putString(b, i, x.User)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.User)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.WorkingDir) > 0 {
-		i = putString(b, i, x.WorkingDir)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.WorkingDir)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Env) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Env) {
+		for _, k := range wire.Backward(few[:0], x.Env) {
 			end := i
-			i = putString(b, i, x.Env[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 50)
+			i = wire.PutString(b, i, x.Env[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 50)
 		}
 	}
 	for k := len(x.Command) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Command[k])
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Command[k])
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Entrypoint) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Entrypoint[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Entrypoint[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Architecture) > 0 {
-		i = putString(b, i, x.Architecture)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Architecture)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.ManifestDigest) > 0 {
-		i = putString(b, i, x.ManifestDigest)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.ManifestDigest)
+		i = wire.PutVarint(b, i, 18)
 	}
 	for k := len(x.References) - 1; k >= 0; k-- {
-		i = putString(b, i, x.References[k])
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.References[k])
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ContainerConfig) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ContainerConfig) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.References = append(x.References, r.string())
+			x.References = append(x.References, r.Text())
 		case 18:
-			x.ManifestDigest = r.string()
+			x.ManifestDigest = r.Text()
 		case 26:
-			x.Architecture = r.string()
+			x.Architecture = r.Text()
 		case 34:
-			x.Entrypoint = append(x.Entrypoint, r.string())
+			x.Entrypoint = append(x.Entrypoint, r.Text())
 		case 42:
-			x.Command = append(x.Command, r.string())
+			x.Command = append(x.Command, r.Text())
 		case 50:
-			r.mapEntry(&x.Env)
+			r.MapEntry(&x.Env)
 		case 58:
-			x.WorkingDir = r.string()
+			x.WorkingDir = r.Text()
 		case 66:
-			x.User = r.string()
+			x.User = r.Text()
 		case 74:
-			x.StopSignal = r.string()
+			x.StopSignal = r.Text()
 		case 4002:
-			r.require(x.Health == nil)
-			x.Health = readInto(new(Health), r.nested())
+			r.Require(x.Health == nil)
+			x.Health = wire.ReadInto(new(v1.Health), r.Nested())
 		case 82:
-			x.Volumes = append(x.Volumes, r.string())
+			x.Volumes = append(x.Volumes, r.Text())
 		case 3282:
-			x.ExposedPorts = append(x.ExposedPorts, r.string())
+			x.ExposedPorts = append(x.ExposedPorts, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ContainerConfig) shallow() *ContainerConfig {
+func (x *ContainerConfig) ShallowCopy() *ContainerConfig {
 	if x == nil {
 		return nil
 	}
 	return &ContainerConfig{
-		References:     cloneList(x.References),
+		References:     wire.CloneList(x.References),
 		ManifestDigest: x.ManifestDigest,
 		Architecture:   x.Architecture,
-		Entrypoint:     cloneList(x.Entrypoint),
-		Command:        cloneList(x.Command),
+		Entrypoint:     wire.CloneList(x.Entrypoint),
+		Command:        wire.CloneList(x.Command),
 		Env:            x.Env,
 		WorkingDir:     x.WorkingDir,
 		User:           x.User,
 		StopSignal:     x.StopSignal,
-		Volumes:        cloneList(x.Volumes),
-		ExposedPorts:   cloneList(x.ExposedPorts),
+		Volumes:        wire.CloneList(x.Volumes),
+		ExposedPorts:   wire.CloneList(x.ExposedPorts),
 		Health:         x.Health,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ContainerConfig) clone() *ContainerConfig {
-	if x = x.shallow(); x == nil {
+func (x *ContainerConfig) DeepCopy() *ContainerConfig {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Env = cloneMap(x.Env)
-	x.Health = x.Health.clone()
+	x.Env = wire.CloneMap(x.Env)
+	x.Health = x.Health.DeepCopy()
 	return x
 }
 
-func (x *ContainerConfig) equal(y *ContainerConfig) bool {
+func (x *ContainerConfig) EqualTo(y *ContainerConfig) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -447,15 +449,15 @@ func (x *ContainerConfig) equal(y *ContainerConfig) bool {
 	}
 	return x.ManifestDigest == y.ManifestDigest &&
 		x.Architecture == y.Architecture &&
-		equalMap(x.Env, y.Env) &&
+		wire.EqualMap(x.Env, y.Env) &&
 		x.WorkingDir == y.WorkingDir &&
 		x.User == y.User &&
 		x.StopSignal == y.StopSignal &&
-		x.Health.equal(y.Health) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Health.EqualTo(y.Health) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *GuestKernel) sizeWire() (n int) {
+func (x *GuestKernel) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -463,107 +465,107 @@ func (x *GuestKernel) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Version))
 	}
 	if x.Kernel != nil {
-		n += 1 + protowire.SizeBytes(x.Kernel.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Kernel.SizeWire())
 	}
 	if x.Initrd != nil {
-		n += 1 + protowire.SizeBytes(x.Initrd.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Initrd.SizeWire())
 	}
 	if len(x.Agent) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Agent))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Pinned {
 		n += 1 + 1
 	}
 	if x.Modules != nil {
-		n += 2 + protowire.SizeBytes(x.Modules.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Modules.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *GuestKernel) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *GuestKernel) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Modules != nil {
 		{
 			end := i
-			i = x.Modules.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Modules.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 4002)
+		i = wire.PutVarint(b, i, 4002)
 	}
 	if x.Pinned {
-		i = putBool(b, i, x.Pinned)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Pinned)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Agent) > 0 {
-		i = putString(b, i, x.Agent)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Agent)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Initrd != nil {
 		{
 			end := i
-			i = x.Initrd.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Initrd.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Kernel != nil {
 		{
 			end := i
-			i = x.Kernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Kernel.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *GuestKernel) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *GuestKernel) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Version = r.string()
+			x.Version = r.Text()
 		case 18:
-			r.require(x.Kernel == nil)
-			x.Kernel = readInto(new(Artifact), r.nested())
+			r.Require(x.Kernel == nil)
+			x.Kernel = wire.ReadInto(new(v1.ImageRef), r.Nested())
 		case 26:
-			r.require(x.Initrd == nil)
-			x.Initrd = readInto(new(Artifact), r.nested())
+			r.Require(x.Initrd == nil)
+			x.Initrd = wire.ReadInto(new(v1.ImageRef), r.Nested())
 		case 4002:
-			r.require(x.Modules == nil)
-			x.Modules = readInto(new(Artifact), r.nested())
+			r.Require(x.Modules == nil)
+			x.Modules = wire.ReadInto(new(v1.ImageRef), r.Nested())
 		case 34:
-			x.Agent = r.string()
+			x.Agent = r.Text()
 		case 42:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 48:
-			x.Pinned = r.varint() != 0
+			x.Pinned = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *GuestKernel) shallow() *GuestKernel {
+func (x *GuestKernel) ShallowCopy() *GuestKernel {
 	if x == nil {
 		return nil
 	}
@@ -575,94 +577,94 @@ func (x *GuestKernel) shallow() *GuestKernel {
 		CreateTime:    x.CreateTime,
 		Pinned:        x.Pinned,
 		Modules:       x.Modules,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *GuestKernel) clone() *GuestKernel {
-	if x = x.shallow(); x == nil {
+func (x *GuestKernel) DeepCopy() *GuestKernel {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Kernel = x.Kernel.clone()
-	x.Initrd = x.Initrd.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Modules = x.Modules.clone()
+	x.Kernel = x.Kernel.DeepCopy()
+	x.Initrd = x.Initrd.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Modules = x.Modules.DeepCopy()
 	return x
 }
 
-func (x *GuestKernel) equal(y *GuestKernel) bool {
+func (x *GuestKernel) EqualTo(y *GuestKernel) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Version == y.Version &&
-		x.Kernel.equal(y.Kernel) &&
-		x.Initrd.equal(y.Initrd) &&
+		x.Kernel.EqualTo(y.Kernel) &&
+		x.Initrd.EqualTo(y.Initrd) &&
 		x.Agent == y.Agent &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Pinned == y.Pinned &&
-		x.Modules.equal(y.Modules) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Modules.EqualTo(y.Modules) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *GuestKernels) sizeWire() (n int) {
+func (x *GuestKernels) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	for _, v := range x.Kernels {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *GuestKernels) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *GuestKernels) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Kernels) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Kernels[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Kernels[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *GuestKernels) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *GuestKernels) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Kernels = append(x.Kernels, readInto(new(GuestKernel), r.nested()))
+			x.Kernels = append(x.Kernels, wire.ReadInto(new(GuestKernel), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *GuestKernels) shallow() *GuestKernels {
+func (x *GuestKernels) ShallowCopy() *GuestKernels {
 	if x == nil {
 		return nil
 	}
 	return &GuestKernels{
-		Kernels:       cloneList(x.Kernels),
-		unknownFields: cloneList(x.unknownFields),
+		Kernels:       wire.CloneList(x.Kernels),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *GuestKernels) clone() *GuestKernels {
-	if x = x.shallow(); x == nil {
+func (x *GuestKernels) DeepCopy() *GuestKernels {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Kernels {
-		x.Kernels[i] = v.clone()
+		x.Kernels[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *GuestKernels) equal(y *GuestKernels) bool {
+func (x *GuestKernels) EqualTo(y *GuestKernels) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -670,9 +672,9 @@ func (x *GuestKernels) equal(y *GuestKernels) bool {
 		return false
 	}
 	for i, v := range x.Kernels {
-		if !(v.equal(y.Kernels[i])) {
+		if !(v.EqualTo(y.Kernels[i])) {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }

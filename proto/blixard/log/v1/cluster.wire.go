@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3104) + uint(3104-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
-func (x *Settings) sizeWire() (n int) {
+func (x *Settings) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -67,127 +68,127 @@ func (x *Settings) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Settings) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Settings) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ServerAbsenceMs != 0 {
-		i = putVarint(b, i, uint64(x.ServerAbsenceMs))
-		i = putVarint(b, i, 3520)
+		i = wire.PutVarint(b, i, uint64(x.ServerAbsenceMs))
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if x.VerifyIntervalMs != 0 {
-		i = putVarint(b, i, uint64(x.VerifyIntervalMs))
-		i = putVarint(b, i, 3064)
+		i = wire.PutVarint(b, i, uint64(x.VerifyIntervalMs))
+		i = wire.PutVarint(b, i, 3064)
 	}
 	if x.CatchUpMib != 0 {
-		i = putVarint(b, i, uint64(x.CatchUpMib))
-		i = putVarint(b, i, 3056)
+		i = wire.PutVarint(b, i, uint64(x.CatchUpMib))
+		i = wire.PutVarint(b, i, 3056)
 	}
 	if x.CopyAbsenceMs != 0 {
-		i = putVarint(b, i, uint64(x.CopyAbsenceMs))
-		i = putVarint(b, i, 3048)
+		i = wire.PutVarint(b, i, uint64(x.CopyAbsenceMs))
+		i = wire.PutVarint(b, i, 3048)
 	}
 	if x.DefaultCopies != 0 {
-		i = putVarint(b, i, uint64(x.DefaultCopies))
-		i = putVarint(b, i, 3040)
+		i = wire.PutVarint(b, i, uint64(x.DefaultCopies))
+		i = wire.PutVarint(b, i, 3040)
 	}
 	if x.DiskOvercommitMilli != 0 {
-		i = putVarint(b, i, uint64(x.DiskOvercommitMilli))
-		i = putVarint(b, i, 2000)
+		i = wire.PutVarint(b, i, uint64(x.DiskOvercommitMilli))
+		i = wire.PutVarint(b, i, 2000)
 	}
 	if x.UnprivilegedPortStart != 0 {
-		i = putVarint(b, i, uint64(x.UnprivilegedPortStart))
-		i = putVarint(b, i, 648)
+		i = wire.PutVarint(b, i, uint64(x.UnprivilegedPortStart))
+		i = wire.PutVarint(b, i, 648)
 	}
 	if x.BlockLan != nil {
-		i = putBool(b, i, *x.BlockLan)
-		i = putVarint(b, i, 640)
+		i = wire.PutBool(b, i, *x.BlockLan)
+		i = wire.PutVarint(b, i, 640)
 	}
 	if x.MaxVmLeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.MaxVmLeaseMs))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.MaxVmLeaseMs))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.DedupeWindowMs != 0 {
-		i = putVarint(b, i, uint64(x.DedupeWindowMs))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.DedupeWindowMs))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.VcpuOvercommitMilli != 0 {
-		i = putVarint(b, i, uint64(x.VcpuOvercommitMilli))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.VcpuOvercommitMilli))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.DriftPpm != 0 {
-		i = putVarint(b, i, uint64(x.DriftPpm))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.DriftPpm))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.KillMs != 0 {
-		i = putVarint(b, i, uint64(x.KillMs))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.KillMs))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.LongLeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LongLeaseMs))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.LongLeaseMs))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.LeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LeaseMs))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.LeaseMs))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.RenewMs != 0 {
-		i = putVarint(b, i, uint64(x.RenewMs))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.RenewMs))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Settings) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Settings) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.RenewMs = uint32(r.varint())
+			x.RenewMs = uint32(r.Varint())
 		case 16:
-			x.LeaseMs = uint32(r.varint())
+			x.LeaseMs = uint32(r.Varint())
 		case 24:
-			x.LongLeaseMs = uint32(r.varint())
+			x.LongLeaseMs = uint32(r.Varint())
 		case 32:
-			x.KillMs = uint32(r.varint())
+			x.KillMs = uint32(r.Varint())
 		case 40:
-			x.DriftPpm = uint32(r.varint())
+			x.DriftPpm = uint32(r.Varint())
 		case 48:
-			x.VcpuOvercommitMilli = uint32(r.varint())
+			x.VcpuOvercommitMilli = uint32(r.Varint())
 		case 56:
-			x.DedupeWindowMs = uint32(r.varint())
+			x.DedupeWindowMs = uint32(r.Varint())
 		case 64:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 2000:
-			x.DiskOvercommitMilli = uint32(r.varint())
+			x.DiskOvercommitMilli = uint32(r.Varint())
 		case 72:
-			x.MaxVmLeaseMs = uint32(r.varint())
+			x.MaxVmLeaseMs = uint32(r.Varint())
 		case 640:
-			x.BlockLan = new(r.varint() != 0)
+			x.BlockLan = new(r.Varint() != 0)
 		case 648:
-			x.UnprivilegedPortStart = uint32(r.varint())
+			x.UnprivilegedPortStart = uint32(r.Varint())
 		case 3040:
-			x.DefaultCopies = uint32(r.varint())
+			x.DefaultCopies = uint32(r.Varint())
 		case 3048:
-			x.CopyAbsenceMs = uint32(r.varint())
+			x.CopyAbsenceMs = uint32(r.Varint())
 		case 3056:
-			x.CatchUpMib = uint32(r.varint())
+			x.CatchUpMib = uint32(r.Varint())
 		case 3064:
-			x.VerifyIntervalMs = uint32(r.varint())
+			x.VerifyIntervalMs = uint32(r.Varint())
 		case 3520:
-			x.ServerAbsenceMs = uint32(r.varint())
+			x.ServerAbsenceMs = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Settings) shallow() *Settings {
+func (x *Settings) ShallowCopy() *Settings {
 	if x == nil {
 		return nil
 	}
@@ -209,19 +210,19 @@ func (x *Settings) shallow() *Settings {
 		CatchUpMib:            x.CatchUpMib,
 		VerifyIntervalMs:      x.VerifyIntervalMs,
 		ServerAbsenceMs:       x.ServerAbsenceMs,
-		unknownFields:         cloneList(x.unknownFields),
+		unknownFields:         wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Settings) clone() *Settings {
-	if x = x.shallow(); x == nil {
+func (x *Settings) DeepCopy() *Settings {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.BlockLan = cloneOptional(x.BlockLan)
+	x.BlockLan = wire.CloneOptional(x.BlockLan)
 	return x
 }
 
-func (x *Settings) equal(y *Settings) bool {
+func (x *Settings) EqualTo(y *Settings) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -234,7 +235,7 @@ func (x *Settings) equal(y *Settings) bool {
 		x.DedupeWindowMs == y.DedupeWindowMs &&
 		x.Level == y.Level &&
 		x.MaxVmLeaseMs == y.MaxVmLeaseMs &&
-		equalOptional(x.BlockLan, y.BlockLan) &&
+		wire.EqualOptional(x.BlockLan, y.BlockLan) &&
 		x.UnprivilegedPortStart == y.UnprivilegedPortStart &&
 		x.DiskOvercommitMilli == y.DiskOvercommitMilli &&
 		x.DefaultCopies == y.DefaultCopies &&
@@ -242,10 +243,10 @@ func (x *Settings) equal(y *Settings) bool {
 		x.CatchUpMib == y.CatchUpMib &&
 		x.VerifyIntervalMs == y.VerifyIntervalMs &&
 		x.ServerAbsenceMs == y.ServerAbsenceMs &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CheckAdmissionRequest) sizeWire() (n int) {
+func (x *CheckAdmissionRequest) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -258,64 +259,64 @@ func (x *CheckAdmissionRequest) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CheckAdmissionRequest) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CheckAdmissionRequest) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ListServers {
-		i = putBool(b, i, x.ListServers)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.ListServers)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CheckAdmissionRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CheckAdmissionRequest) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 16:
-			x.ListServers = r.varint() != 0
+			x.ListServers = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CheckAdmissionRequest) shallow() *CheckAdmissionRequest {
+func (x *CheckAdmissionRequest) ShallowCopy() *CheckAdmissionRequest {
 	if x == nil {
 		return nil
 	}
 	return &CheckAdmissionRequest{
 		Address:       x.Address,
 		ListServers:   x.ListServers,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CheckAdmissionRequest) clone() *CheckAdmissionRequest {
-	if x = x.shallow(); x == nil {
+func (x *CheckAdmissionRequest) DeepCopy() *CheckAdmissionRequest {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CheckAdmissionRequest) equal(y *CheckAdmissionRequest) bool {
+func (x *CheckAdmissionRequest) EqualTo(y *CheckAdmissionRequest) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Address == y.Address &&
 		x.ListServers == y.ListServers &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CheckAdmissionResponse) sizeWire() (n int) {
+func (x *CheckAdmissionResponse) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -332,7 +333,7 @@ func (x *CheckAdmissionResponse) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	for _, v := range x.Servers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.WallTime != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.WallTime))
@@ -340,65 +341,65 @@ func (x *CheckAdmissionResponse) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CheckAdmissionResponse) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CheckAdmissionResponse) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.WallTime != 0 {
-		i = putVarint(b, i, uint64(x.WallTime))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.WallTime))
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Servers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Servers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Servers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Member {
-		i = putBool(b, i, x.Member)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Member)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Failure) > 0 {
-		i = putString(b, i, x.Failure)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Failure)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Server) > 0 {
-		i = putString(b, i, x.Server)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Server)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CheckAdmissionResponse) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CheckAdmissionResponse) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 18:
-			x.Server = r.string()
+			x.Server = r.Text()
 		case 26:
-			x.Failure = r.string()
+			x.Failure = r.Text()
 		case 32:
-			x.Member = r.varint() != 0
+			x.Member = r.Varint() != 0
 		case 42:
-			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+			x.Servers = append(x.Servers, wire.ReadInto(new(Node), r.Nested()))
 		case 48:
-			x.WallTime = int64(r.varint())
+			x.WallTime = int64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CheckAdmissionResponse) shallow() *CheckAdmissionResponse {
+func (x *CheckAdmissionResponse) ShallowCopy() *CheckAdmissionResponse {
 	if x == nil {
 		return nil
 	}
@@ -407,23 +408,23 @@ func (x *CheckAdmissionResponse) shallow() *CheckAdmissionResponse {
 		Server:        x.Server,
 		Failure:       x.Failure,
 		Member:        x.Member,
-		Servers:       cloneList(x.Servers),
+		Servers:       wire.CloneList(x.Servers),
 		WallTime:      x.WallTime,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CheckAdmissionResponse) clone() *CheckAdmissionResponse {
-	if x = x.shallow(); x == nil {
+func (x *CheckAdmissionResponse) DeepCopy() *CheckAdmissionResponse {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Servers {
-		x.Servers[i] = v.clone()
+		x.Servers[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *CheckAdmissionResponse) equal(y *CheckAdmissionResponse) bool {
+func (x *CheckAdmissionResponse) EqualTo(y *CheckAdmissionResponse) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -431,7 +432,7 @@ func (x *CheckAdmissionResponse) equal(y *CheckAdmissionResponse) bool {
 		return false
 	}
 	for i, v := range x.Servers {
-		if !(v.equal(y.Servers[i])) {
+		if !(v.EqualTo(y.Servers[i])) {
 			return false
 		}
 	}
@@ -440,10 +441,10 @@ func (x *CheckAdmissionResponse) equal(y *CheckAdmissionResponse) bool {
 		x.Failure == y.Failure &&
 		x.Member == y.Member &&
 		x.WallTime == y.WallTime &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddMemberRequest) sizeWire() (n int) {
+func (x *AddMemberRequest) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -471,67 +472,67 @@ func (x *AddMemberRequest) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddMemberRequest) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddMemberRequest) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Routes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Routes[k])
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.Routes[k])
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.AnyName {
-		i = putBool(b, i, x.AnyName)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.AnyName)
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Host {
-		i = putBool(b, i, x.Host)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Host)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Server {
-		i = putBool(b, i, x.Server)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Server)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	return i
 }
 
-func (x *AddMemberRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddMemberRequest) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 26:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 32:
-			x.Server = r.varint() != 0
+			x.Server = r.Varint() != 0
 		case 40:
-			x.Host = r.varint() != 0
+			x.Host = r.Varint() != 0
 		case 48:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 56:
-			x.AnyName = r.varint() != 0
+			x.AnyName = r.Varint() != 0
 		case 66:
-			x.Routes = append(x.Routes, r.string())
+			x.Routes = append(x.Routes, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddMemberRequest) shallow() *AddMemberRequest {
+func (x *AddMemberRequest) ShallowCopy() *AddMemberRequest {
 	if x == nil {
 		return nil
 	}
@@ -542,19 +543,19 @@ func (x *AddMemberRequest) shallow() *AddMemberRequest {
 		Host:          x.Host,
 		Level:         x.Level,
 		AnyName:       x.AnyName,
-		Routes:        cloneList(x.Routes),
-		unknownFields: cloneList(x.unknownFields),
+		Routes:        wire.CloneList(x.Routes),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddMemberRequest) clone() *AddMemberRequest {
-	if x = x.shallow(); x == nil {
+func (x *AddMemberRequest) DeepCopy() *AddMemberRequest {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *AddMemberRequest) equal(y *AddMemberRequest) bool {
+func (x *AddMemberRequest) EqualTo(y *AddMemberRequest) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -572,10 +573,10 @@ func (x *AddMemberRequest) equal(y *AddMemberRequest) bool {
 		x.Host == y.Host &&
 		x.Level == y.Level &&
 		x.AnyName == y.AnyName &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddMemberResponse) sizeWire() (n int) {
+func (x *AddMemberResponse) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -589,7 +590,7 @@ func (x *AddMemberResponse) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
 	}
 	for _, v := range x.Servers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if len(x.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Name))
@@ -609,84 +610,84 @@ func (x *AddMemberResponse) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddMemberResponse) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddMemberResponse) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ServerSince != 0 {
-		i = putVarint(b, i, uint64(x.ServerSince))
-		i = putVarint(b, i, 3520)
+		i = wire.PutVarint(b, i, uint64(x.ServerSince))
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if len(x.Endorsements) > 0 {
-		i = putString(b, i, x.Endorsements)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.Endorsements)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.Certificates) > 0 {
-		i = putBytes(b, i, x.Certificates)
-		i = putVarint(b, i, uint64(len(x.Certificates)))
-		i = putVarint(b, i, 58)
+		i = wire.PutBytes(b, i, x.Certificates)
+		i = wire.PutVarint(b, i, uint64(len(x.Certificates)))
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Server {
-		i = putBool(b, i, x.Server)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Server)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Servers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Servers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Servers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AddMemberResponse) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddMemberResponse) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 34:
-			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+			x.Servers = append(x.Servers, wire.ReadInto(new(Node), r.Nested()))
 		case 42:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 48:
-			x.Server = r.varint() != 0
+			x.Server = r.Varint() != 0
 		case 58:
-			x.Certificates = r.bytes()
+			x.Certificates = r.Bytes()
 		case 66:
-			x.Endorsements = r.string()
+			x.Endorsements = r.Text()
 		case 3520:
-			x.ServerSince = uint64(r.varint())
+			x.ServerSince = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddMemberResponse) shallow() *AddMemberResponse {
+func (x *AddMemberResponse) ShallowCopy() *AddMemberResponse {
 	if x == nil {
 		return nil
 	}
@@ -694,28 +695,28 @@ func (x *AddMemberResponse) shallow() *AddMemberResponse {
 		ClusterId:     x.ClusterId,
 		Generation:    x.Generation,
 		NodeId:        x.NodeId,
-		Servers:       cloneList(x.Servers),
+		Servers:       wire.CloneList(x.Servers),
 		Name:          x.Name,
 		Server:        x.Server,
 		Certificates:  x.Certificates,
 		Endorsements:  x.Endorsements,
 		ServerSince:   x.ServerSince,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddMemberResponse) clone() *AddMemberResponse {
-	if x = x.shallow(); x == nil {
+func (x *AddMemberResponse) DeepCopy() *AddMemberResponse {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Servers {
-		x.Servers[i] = v.clone()
+		x.Servers[i] = v.DeepCopy()
 	}
-	x.Certificates = cloneList(x.Certificates)
+	x.Certificates = wire.CloneList(x.Certificates)
 	return x
 }
 
-func (x *AddMemberResponse) equal(y *AddMemberResponse) bool {
+func (x *AddMemberResponse) EqualTo(y *AddMemberResponse) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -723,7 +724,7 @@ func (x *AddMemberResponse) equal(y *AddMemberResponse) bool {
 		return false
 	}
 	for i, v := range x.Servers {
-		if !(v.equal(y.Servers[i])) {
+		if !(v.EqualTo(y.Servers[i])) {
 			return false
 		}
 	}
@@ -732,13 +733,13 @@ func (x *AddMemberResponse) equal(y *AddMemberResponse) bool {
 		x.NodeId == y.NodeId &&
 		x.Name == y.Name &&
 		x.Server == y.Server &&
-		equalList(x.Certificates, y.Certificates) &&
+		wire.EqualList(x.Certificates, y.Certificates) &&
 		x.Endorsements == y.Endorsements &&
 		x.ServerSince == y.ServerSince &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ReadmitRequest) sizeWire() (n int) {
+func (x *ReadmitRequest) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -752,59 +753,59 @@ func (x *ReadmitRequest) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Generation))
 	}
 	if x.Member != nil {
-		n += 1 + protowire.SizeBytes(x.Member.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Member.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ReadmitRequest) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ReadmitRequest) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Member != nil {
 		{
 			end := i
-			i = x.Member.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Member.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	return i
 }
 
-func (x *ReadmitRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ReadmitRequest) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 18:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 32:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 42:
-			r.require(x.Member == nil)
-			x.Member = readInto(new(AddMemberRequest), r.nested())
+			r.Require(x.Member == nil)
+			x.Member = wire.ReadInto(new(AddMemberRequest), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ReadmitRequest) shallow() *ReadmitRequest {
+func (x *ReadmitRequest) ShallowCopy() *ReadmitRequest {
 	if x == nil {
 		return nil
 	}
@@ -813,143 +814,143 @@ func (x *ReadmitRequest) shallow() *ReadmitRequest {
 		NodeId:        x.NodeId,
 		Generation:    x.Generation,
 		Member:        x.Member,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ReadmitRequest) clone() *ReadmitRequest {
-	if x = x.shallow(); x == nil {
+func (x *ReadmitRequest) DeepCopy() *ReadmitRequest {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Member = x.Member.clone()
+	x.Member = x.Member.DeepCopy()
 	return x
 }
 
-func (x *ReadmitRequest) equal(y *ReadmitRequest) bool {
+func (x *ReadmitRequest) EqualTo(y *ReadmitRequest) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.ClusterId == y.ClusterId &&
 		x.NodeId == y.NodeId &&
 		x.Generation == y.Generation &&
-		x.Member.equal(y.Member) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Member.EqualTo(y.Member) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ReadmitResponse) sizeWire() (n int) {
+func (x *ReadmitResponse) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Member != nil {
-		n += 1 + protowire.SizeBytes(x.Member.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Member.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ReadmitResponse) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ReadmitResponse) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Member != nil {
 		{
 			end := i
-			i = x.Member.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Member.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ReadmitResponse) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ReadmitResponse) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Member == nil)
-			x.Member = readInto(new(AddMemberResponse), r.nested())
+			r.Require(x.Member == nil)
+			x.Member = wire.ReadInto(new(AddMemberResponse), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ReadmitResponse) shallow() *ReadmitResponse {
+func (x *ReadmitResponse) ShallowCopy() *ReadmitResponse {
 	if x == nil {
 		return nil
 	}
 	return &ReadmitResponse{
 		Member:        x.Member,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ReadmitResponse) clone() *ReadmitResponse {
-	if x = x.shallow(); x == nil {
+func (x *ReadmitResponse) DeepCopy() *ReadmitResponse {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Member = x.Member.clone()
+	x.Member = x.Member.DeepCopy()
 	return x
 }
 
-func (x *ReadmitResponse) equal(y *ReadmitResponse) bool {
+func (x *ReadmitResponse) EqualTo(y *ReadmitResponse) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Member.equal(y.Member) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Member.EqualTo(y.Member) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RenewCertificateRequest) sizeWire() (n int) {
+func (x *RenewCertificateRequest) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RenewCertificateRequest) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RenewCertificateRequest) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	return i
 }
 
-func (x *RenewCertificateRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RenewCertificateRequest) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RenewCertificateRequest) shallow() *RenewCertificateRequest {
+func (x *RenewCertificateRequest) ShallowCopy() *RenewCertificateRequest {
 	if x == nil {
 		return nil
 	}
 	return &RenewCertificateRequest{
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RenewCertificateRequest) clone() *RenewCertificateRequest {
-	if x = x.shallow(); x == nil {
+func (x *RenewCertificateRequest) DeepCopy() *RenewCertificateRequest {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RenewCertificateRequest) equal(y *RenewCertificateRequest) bool {
+func (x *RenewCertificateRequest) EqualTo(y *RenewCertificateRequest) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RenewCertificateResponse) sizeWire() (n int) {
+func (x *RenewCertificateResponse) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -959,58 +960,58 @@ func (x *RenewCertificateResponse) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RenewCertificateResponse) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RenewCertificateResponse) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Certificates) > 0 {
-		i = putBytes(b, i, x.Certificates)
-		i = putVarint(b, i, uint64(len(x.Certificates)))
-		i = putVarint(b, i, 10)
+		i = wire.PutBytes(b, i, x.Certificates)
+		i = wire.PutVarint(b, i, uint64(len(x.Certificates)))
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RenewCertificateResponse) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RenewCertificateResponse) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Certificates = r.bytes()
+			x.Certificates = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RenewCertificateResponse) shallow() *RenewCertificateResponse {
+func (x *RenewCertificateResponse) ShallowCopy() *RenewCertificateResponse {
 	if x == nil {
 		return nil
 	}
 	return &RenewCertificateResponse{
 		Certificates:  x.Certificates,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RenewCertificateResponse) clone() *RenewCertificateResponse {
-	if x = x.shallow(); x == nil {
+func (x *RenewCertificateResponse) DeepCopy() *RenewCertificateResponse {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Certificates = cloneList(x.Certificates)
+	x.Certificates = wire.CloneList(x.Certificates)
 	return x
 }
 
-func (x *RenewCertificateResponse) equal(y *RenewCertificateResponse) bool {
+func (x *RenewCertificateResponse) EqualTo(y *RenewCertificateResponse) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.Certificates, y.Certificates) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.Certificates, y.Certificates) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *IssueTicketRequest) sizeWire() (n int) {
+func (x *IssueTicketRequest) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1029,49 +1030,49 @@ func (x *IssueTicketRequest) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *IssueTicketRequest) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *IssueTicketRequest) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Object) > 0 {
-		i = putString(b, i, x.Object)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Object)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Purpose != 0 {
-		i = putVarint(b, i, uint64(x.Purpose))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Purpose))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.TargetAddress) > 0 {
-		i = putString(b, i, x.TargetAddress)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.TargetAddress)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.HolderKey) > 0 {
-		i = putString(b, i, x.HolderKey)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.HolderKey)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *IssueTicketRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *IssueTicketRequest) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.HolderKey = r.string()
+			x.HolderKey = r.Text()
 		case 18:
-			x.TargetAddress = r.string()
+			x.TargetAddress = r.Text()
 		case 24:
-			x.Purpose = Purpose(r.varint())
+			x.Purpose = Purpose(r.Varint())
 		case 34:
-			x.Object = r.string()
+			x.Object = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *IssueTicketRequest) shallow() *IssueTicketRequest {
+func (x *IssueTicketRequest) ShallowCopy() *IssueTicketRequest {
 	if x == nil {
 		return nil
 	}
@@ -1080,18 +1081,18 @@ func (x *IssueTicketRequest) shallow() *IssueTicketRequest {
 		TargetAddress: x.TargetAddress,
 		Purpose:       x.Purpose,
 		Object:        x.Object,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *IssueTicketRequest) clone() *IssueTicketRequest {
-	if x = x.shallow(); x == nil {
+func (x *IssueTicketRequest) DeepCopy() *IssueTicketRequest {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *IssueTicketRequest) equal(y *IssueTicketRequest) bool {
+func (x *IssueTicketRequest) EqualTo(y *IssueTicketRequest) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1099,15 +1100,15 @@ func (x *IssueTicketRequest) equal(y *IssueTicketRequest) bool {
 		x.TargetAddress == y.TargetAddress &&
 		x.Purpose == y.Purpose &&
 		x.Object == y.Object &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *IssueTicketResponse) sizeWire() (n int) {
+func (x *IssueTicketResponse) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Ticket != nil {
-		n += 1 + protowire.SizeBytes(x.Ticket.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Ticket.SizeWire())
 	}
 	if len(x.Signed) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Signed))
@@ -1115,75 +1116,75 @@ func (x *IssueTicketResponse) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *IssueTicketResponse) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *IssueTicketResponse) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Signed) > 0 {
-		i = putString(b, i, x.Signed)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Signed)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Ticket != nil {
 		{
 			end := i
-			i = x.Ticket.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Ticket.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *IssueTicketResponse) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *IssueTicketResponse) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Ticket == nil)
-			x.Ticket = readInto(new(Ticket), r.nested())
+			r.Require(x.Ticket == nil)
+			x.Ticket = wire.ReadInto(new(Ticket), r.Nested())
 		case 18:
-			x.Signed = r.string()
+			x.Signed = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *IssueTicketResponse) shallow() *IssueTicketResponse {
+func (x *IssueTicketResponse) ShallowCopy() *IssueTicketResponse {
 	if x == nil {
 		return nil
 	}
 	return &IssueTicketResponse{
 		Ticket:        x.Ticket,
 		Signed:        x.Signed,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *IssueTicketResponse) clone() *IssueTicketResponse {
-	if x = x.shallow(); x == nil {
+func (x *IssueTicketResponse) DeepCopy() *IssueTicketResponse {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Ticket = x.Ticket.clone()
+	x.Ticket = x.Ticket.DeepCopy()
 	return x
 }
 
-func (x *IssueTicketResponse) equal(y *IssueTicketResponse) bool {
+func (x *IssueTicketResponse) EqualTo(y *IssueTicketResponse) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Ticket.equal(y.Ticket) &&
+	return x.Ticket.EqualTo(y.Ticket) &&
 		x.Signed == y.Signed &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Ticket) sizeWire() (n int) {
+func (x *Ticket) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Holder != nil {
-		n += 1 + protowire.SizeBytes(x.Holder.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Holder.SizeWire())
 	}
 	if len(x.TargetKey) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.TargetKey))
@@ -1203,66 +1204,66 @@ func (x *Ticket) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Ticket) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Ticket) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Deadline != 0 {
-		i = putVarint(b, i, uint64(x.Deadline))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Deadline))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Term != 0 {
-		i = putVarint(b, i, uint64(x.Term))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Term))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Object) > 0 {
-		i = putString(b, i, x.Object)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Object)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Purpose != 0 {
-		i = putVarint(b, i, uint64(x.Purpose))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Purpose))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.TargetKey) > 0 {
-		i = putString(b, i, x.TargetKey)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.TargetKey)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Holder != nil {
 		{
 			end := i
-			i = x.Holder.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Holder.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Ticket) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Ticket) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Holder == nil)
-			x.Holder = readInto(new(Node), r.nested())
+			r.Require(x.Holder == nil)
+			x.Holder = wire.ReadInto(new(Node), r.Nested())
 		case 18:
-			x.TargetKey = r.string()
+			x.TargetKey = r.Text()
 		case 24:
-			x.Purpose = Purpose(r.varint())
+			x.Purpose = Purpose(r.Varint())
 		case 34:
-			x.Object = r.string()
+			x.Object = r.Text()
 		case 40:
-			x.Term = uint64(r.varint())
+			x.Term = uint64(r.Varint())
 		case 48:
-			x.Deadline = uint64(r.varint())
+			x.Deadline = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Ticket) shallow() *Ticket {
+func (x *Ticket) ShallowCopy() *Ticket {
 	if x == nil {
 		return nil
 	}
@@ -1273,27 +1274,27 @@ func (x *Ticket) shallow() *Ticket {
 		Object:        x.Object,
 		Term:          x.Term,
 		Deadline:      x.Deadline,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Ticket) clone() *Ticket {
-	if x = x.shallow(); x == nil {
+func (x *Ticket) DeepCopy() *Ticket {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Holder = x.Holder.clone()
+	x.Holder = x.Holder.DeepCopy()
 	return x
 }
 
-func (x *Ticket) equal(y *Ticket) bool {
+func (x *Ticket) EqualTo(y *Ticket) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Holder.equal(y.Holder) &&
+	return x.Holder.EqualTo(y.Holder) &&
 		x.TargetKey == y.TargetKey &&
 		x.Purpose == y.Purpose &&
 		x.Object == y.Object &&
 		x.Term == y.Term &&
 		x.Deadline == y.Deadline &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

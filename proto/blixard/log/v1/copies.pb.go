@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -1622,7 +1623,7 @@ func (x *CopyPeer) GetFillsUnreadable() bool {
 
 type ArtifactSource struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Artifact *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Artifact *v1.ImageRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
 	// host:port of nodes that hold it.
 	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1659,7 +1660,7 @@ func (*ArtifactSource) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *ArtifactSource) GetArtifact() *Artifact {
+func (x *ArtifactSource) GetArtifact() *v1.ImageRef {
 	if x != nil {
 		return x.Artifact
 	}
@@ -1677,7 +1678,7 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x03\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x03\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
@@ -1813,9 +1814,9 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fverification\x18\n" +
 	" \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x128\n" +
 	"\vdifferences\x18\v \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x12)\n" +
-	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\"d\n" +
-	"\x0eArtifactSource\x124\n" +
-	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\bartifact\x12\x1c\n" +
+	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\"`\n" +
+	"\x0eArtifactSource\x120\n" +
+	"\bartifact\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\bartifact\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses*`\n" +
 	"\n" +
 	"Resolution\x12\x1a\n" +
@@ -1878,7 +1879,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
 	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
 	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*Artifact)(nil),              // 21: blixard.log.v1.Artifact
+	(*v1.ImageRef)(nil),           // 21: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
@@ -1924,7 +1925,7 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	5,  // 40: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 41: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
 	7,  // 42: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	21, // 43: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	21, // 43: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
 	44, // [44:44] is the sub-list for method output_type
 	44, // [44:44] is the sub-list for method input_type
 	44, // [44:44] is the sub-list for extension type_name

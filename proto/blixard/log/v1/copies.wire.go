@@ -3,18 +3,20 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4903) + uint(4903-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4922) + uint(4922-len(file_blixard_log_v1_copies_proto_rawDesc))
 
-func (x *Replication) sizeWire() (n int) {
+func (x *Replication) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Epoch != nil {
-		n += 1 + protowire.SizeBytes(x.Epoch.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Epoch.SizeWire())
 	}
 	if len(x.SessionKey) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.SessionKey))
@@ -26,7 +28,7 @@ func (x *Replication) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	for _, v := range x.Found {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.RecoverFrom != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.RecoverFrom))
@@ -35,7 +37,7 @@ func (x *Replication) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Confirmed != nil {
-		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Confirmed.SizeWire())
 	}
 	if x.ConfirmedAt != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.ConfirmedAt))
@@ -44,116 +46,116 @@ func (x *Replication) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.RepairFrom))
 	}
 	for _, v := range x.Healed {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Replication) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Replication) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Healed) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Healed[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Healed[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 90)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.RepairFrom != 0 {
-		i = putVarint(b, i, uint64(x.RepairFrom))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.RepairFrom))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.ConfirmedAt != 0 {
-		i = putVarint(b, i, uint64(x.ConfirmedAt))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.ConfirmedAt))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Confirmed != nil {
 		{
 			end := i
-			i = x.Confirmed.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Confirmed.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Restoring {
-		i = putBool(b, i, x.Restoring)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.Restoring)
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.RecoverFrom != 0 {
-		i = putVarint(b, i, uint64(x.RecoverFrom))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.RecoverFrom))
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Found) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Found[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Found[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Searching {
-		i = putBool(b, i, x.Searching)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Searching)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.SessionKey) > 0 {
-		i = putBytes(b, i, x.SessionKey)
-		i = putVarint(b, i, uint64(len(x.SessionKey)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.SessionKey)
+		i = wire.PutVarint(b, i, uint64(len(x.SessionKey)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Epoch != nil {
 		{
 			end := i
-			i = x.Epoch.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Replication) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Replication) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Epoch == nil)
-			x.Epoch = readInto(new(Incarnation), r.nested())
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
 		case 18:
-			x.SessionKey = r.bytes()
+			x.SessionKey = r.Bytes()
 		case 26:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 32:
-			x.Searching = r.varint() != 0
+			x.Searching = r.Varint() != 0
 		case 42:
-			x.Found = append(x.Found, readInto(new(FoundCopy), r.nested()))
+			x.Found = append(x.Found, wire.ReadInto(new(FoundCopy), r.Nested()))
 		case 48:
-			x.RecoverFrom = uint64(r.varint())
+			x.RecoverFrom = uint64(r.Varint())
 		case 56:
-			x.Restoring = r.varint() != 0
+			x.Restoring = r.Varint() != 0
 		case 66:
-			r.require(x.Confirmed == nil)
-			x.Confirmed = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Confirmed == nil)
+			x.Confirmed = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 72:
-			x.ConfirmedAt = uint64(r.varint())
+			x.ConfirmedAt = uint64(r.Varint())
 		case 80:
-			x.RepairFrom = uint64(r.varint())
+			x.RepairFrom = uint64(r.Varint())
 		case 90:
-			x.Healed = append(x.Healed, readInto(new(CopyID), r.nested()))
+			x.Healed = append(x.Healed, wire.ReadInto(new(CopyID), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Replication) shallow() *Replication {
+func (x *Replication) ShallowCopy() *Replication {
 	if x == nil {
 		return nil
 	}
@@ -162,35 +164,35 @@ func (x *Replication) shallow() *Replication {
 		SessionKey:    x.SessionKey,
 		Key:           x.Key,
 		Searching:     x.Searching,
-		Found:         cloneList(x.Found),
+		Found:         wire.CloneList(x.Found),
 		RecoverFrom:   x.RecoverFrom,
 		Restoring:     x.Restoring,
 		Confirmed:     x.Confirmed,
 		ConfirmedAt:   x.ConfirmedAt,
 		RepairFrom:    x.RepairFrom,
-		Healed:        cloneList(x.Healed),
-		unknownFields: cloneList(x.unknownFields),
+		Healed:        wire.CloneList(x.Healed),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Replication) clone() *Replication {
-	if x = x.shallow(); x == nil {
+func (x *Replication) DeepCopy() *Replication {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Epoch = x.Epoch.clone()
-	x.SessionKey = cloneList(x.SessionKey)
-	x.Key = cloneList(x.Key)
+	x.Epoch = x.Epoch.DeepCopy()
+	x.SessionKey = wire.CloneList(x.SessionKey)
+	x.Key = wire.CloneList(x.Key)
 	for i, v := range x.Found {
-		x.Found[i] = v.clone()
+		x.Found[i] = v.DeepCopy()
 	}
-	x.Confirmed = x.Confirmed.clone()
+	x.Confirmed = x.Confirmed.DeepCopy()
 	for i, v := range x.Healed {
-		x.Healed[i] = v.clone()
+		x.Healed[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Replication) equal(y *Replication) bool {
+func (x *Replication) EqualTo(y *Replication) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -198,7 +200,7 @@ func (x *Replication) equal(y *Replication) bool {
 		return false
 	}
 	for i, v := range x.Found {
-		if !(v.equal(y.Found[i])) {
+		if !(v.EqualTo(y.Found[i])) {
 			return false
 		}
 	}
@@ -206,28 +208,28 @@ func (x *Replication) equal(y *Replication) bool {
 		return false
 	}
 	for i, v := range x.Healed {
-		if !(v.equal(y.Healed[i])) {
+		if !(v.EqualTo(y.Healed[i])) {
 			return false
 		}
 	}
-	return x.Epoch.equal(y.Epoch) &&
-		equalList(x.SessionKey, y.SessionKey) &&
-		equalList(x.Key, y.Key) &&
+	return x.Epoch.EqualTo(y.Epoch) &&
+		wire.EqualList(x.SessionKey, y.SessionKey) &&
+		wire.EqualList(x.Key, y.Key) &&
 		x.Searching == y.Searching &&
 		x.RecoverFrom == y.RecoverFrom &&
 		x.Restoring == y.Restoring &&
-		x.Confirmed.equal(y.Confirmed) &&
+		x.Confirmed.EqualTo(y.Confirmed) &&
 		x.ConfirmedAt == y.ConfirmedAt &&
 		x.RepairFrom == y.RepairFrom &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Checkpoint) sizeWire() (n int) {
+func (x *Checkpoint) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Epoch != nil {
-		n += 1 + protowire.SizeBytes(x.Epoch.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Epoch.SizeWire())
 	}
 	if x.Count != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Count))
@@ -235,75 +237,75 @@ func (x *Checkpoint) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Checkpoint) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Checkpoint) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Count != 0 {
-		i = putVarint(b, i, uint64(x.Count))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Count))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Epoch != nil {
 		{
 			end := i
-			i = x.Epoch.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Checkpoint) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Checkpoint) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Epoch == nil)
-			x.Epoch = readInto(new(Incarnation), r.nested())
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
 		case 16:
-			x.Count = uint64(r.varint())
+			x.Count = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Checkpoint) shallow() *Checkpoint {
+func (x *Checkpoint) ShallowCopy() *Checkpoint {
 	if x == nil {
 		return nil
 	}
 	return &Checkpoint{
 		Epoch:         x.Epoch,
 		Count:         x.Count,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Checkpoint) clone() *Checkpoint {
-	if x = x.shallow(); x == nil {
+func (x *Checkpoint) DeepCopy() *Checkpoint {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Epoch = x.Epoch.clone()
+	x.Epoch = x.Epoch.DeepCopy()
 	return x
 }
 
-func (x *Checkpoint) equal(y *Checkpoint) bool {
+func (x *Checkpoint) EqualTo(y *Checkpoint) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Epoch.equal(y.Epoch) &&
+	return x.Epoch.EqualTo(y.Epoch) &&
 		x.Count == y.Count &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ActivityLog) sizeWire() (n int) {
+func (x *ActivityLog) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Since != nil {
-		n += 1 + protowire.SizeBytes(x.Since.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Since.SizeWire())
 	}
 	if x.RegionBytes != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.RegionBytes))
@@ -314,49 +316,49 @@ func (x *ActivityLog) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ActivityLog) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ActivityLog) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Bitmap) > 0 {
-		i = putBytes(b, i, x.Bitmap)
-		i = putVarint(b, i, uint64(len(x.Bitmap)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Bitmap)
+		i = wire.PutVarint(b, i, uint64(len(x.Bitmap)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.RegionBytes != 0 {
-		i = putVarint(b, i, uint64(x.RegionBytes))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.RegionBytes))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Since != nil {
 		{
 			end := i
-			i = x.Since.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Since.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ActivityLog) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ActivityLog) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Since == nil)
-			x.Since = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Since == nil)
+			x.Since = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 16:
-			x.RegionBytes = uint64(r.varint())
+			x.RegionBytes = uint64(r.Varint())
 		case 26:
-			x.Bitmap = r.bytes()
+			x.Bitmap = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ActivityLog) shallow() *ActivityLog {
+func (x *ActivityLog) ShallowCopy() *ActivityLog {
 	if x == nil {
 		return nil
 	}
@@ -364,30 +366,30 @@ func (x *ActivityLog) shallow() *ActivityLog {
 		Since:         x.Since,
 		RegionBytes:   x.RegionBytes,
 		Bitmap:        x.Bitmap,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ActivityLog) clone() *ActivityLog {
-	if x = x.shallow(); x == nil {
+func (x *ActivityLog) DeepCopy() *ActivityLog {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Since = x.Since.clone()
-	x.Bitmap = cloneList(x.Bitmap)
+	x.Since = x.Since.DeepCopy()
+	x.Bitmap = wire.CloneList(x.Bitmap)
 	return x
 }
 
-func (x *ActivityLog) equal(y *ActivityLog) bool {
+func (x *ActivityLog) EqualTo(y *ActivityLog) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Since.equal(y.Since) &&
+	return x.Since.EqualTo(y.Since) &&
 		x.RegionBytes == y.RegionBytes &&
-		equalList(x.Bitmap, y.Bitmap) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Bitmap, y.Bitmap) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Extent) sizeWire() (n int) {
+func (x *Extent) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -400,64 +402,64 @@ func (x *Extent) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Extent) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Extent) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Length != 0 {
-		i = putVarint(b, i, uint64(x.Length))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Length))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Offset != 0 {
-		i = putVarint(b, i, uint64(x.Offset))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Offset))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Extent) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Extent) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Offset = uint64(r.varint())
+			x.Offset = uint64(r.Varint())
 		case 16:
-			x.Length = uint64(r.varint())
+			x.Length = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Extent) shallow() *Extent {
+func (x *Extent) ShallowCopy() *Extent {
 	if x == nil {
 		return nil
 	}
 	return &Extent{
 		Offset:        x.Offset,
 		Length:        x.Length,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Extent) clone() *Extent {
-	if x = x.shallow(); x == nil {
+func (x *Extent) DeepCopy() *Extent {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Extent) equal(y *Extent) bool {
+func (x *Extent) EqualTo(y *Extent) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Offset == y.Offset &&
 		x.Length == y.Length &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Verification) sizeWire() (n int) {
+func (x *Verification) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -465,7 +467,7 @@ func (x *Verification) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Id))
 	}
 	for _, v := range x.Extents {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Resolution != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Resolution))
@@ -473,69 +475,69 @@ func (x *Verification) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Verification) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Verification) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Resolution != 0 {
-		i = putVarint(b, i, uint64(x.Resolution))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Resolution))
+		i = wire.PutVarint(b, i, 24)
 	}
 	for k := len(x.Extents) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Extents[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Extents[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Verification) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Verification) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 18:
-			x.Extents = append(x.Extents, readInto(new(Extent), r.nested()))
+			x.Extents = append(x.Extents, wire.ReadInto(new(Extent), r.Nested()))
 		case 24:
-			x.Resolution = Resolution(r.varint())
+			x.Resolution = Resolution(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Verification) shallow() *Verification {
+func (x *Verification) ShallowCopy() *Verification {
 	if x == nil {
 		return nil
 	}
 	return &Verification{
 		Id:            x.Id,
-		Extents:       cloneList(x.Extents),
+		Extents:       wire.CloneList(x.Extents),
 		Resolution:    x.Resolution,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Verification) clone() *Verification {
-	if x = x.shallow(); x == nil {
+func (x *Verification) DeepCopy() *Verification {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Extents {
-		x.Extents[i] = v.clone()
+		x.Extents[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Verification) equal(y *Verification) bool {
+func (x *Verification) EqualTo(y *Verification) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -543,16 +545,16 @@ func (x *Verification) equal(y *Verification) bool {
 		return false
 	}
 	for i, v := range x.Extents {
-		if !(v.equal(y.Extents[i])) {
+		if !(v.EqualTo(y.Extents[i])) {
 			return false
 		}
 	}
 	return x.Id == y.Id &&
 		x.Resolution == y.Resolution &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Mirror) sizeWire() (n int) {
+func (x *Mirror) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -590,7 +592,7 @@ func (x *Mirror) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.JoinedRevision))
 	}
 	if x.LeftAt != nil {
-		n += 1 + protowire.SizeBytes(x.LeftAt.sizeWire())
+		n += 1 + protowire.SizeBytes(x.LeftAt.SizeWire())
 	}
 	if x.Superseded {
 		n += 1 + 1
@@ -599,13 +601,13 @@ func (x *Mirror) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Verification != nil {
-		n += 1 + protowire.SizeBytes(x.Verification.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Verification.SizeWire())
 	}
 	if x.VerifiedAt != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VerifiedAt))
 	}
 	for _, v := range x.Differences {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.VerificationRequested {
 		n += 2 + 1
@@ -614,170 +616,170 @@ func (x *Mirror) sizeWire() (n int) {
 		n += 2 + 1
 	}
 	if x.VerifyTime != nil {
-		n += 2 + protowire.SizeBytes(sizeTimestamp(x.VerifyTime))
+		n += 2 + protowire.SizeBytes(wire.SizeTime(x.VerifyTime))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Mirror) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Mirror) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.VerifyTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.VerifyTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.VerifyTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 162)
+		i = wire.PutVarint(b, i, 162)
 	}
 	if x.FillsUnreadable {
-		i = putBool(b, i, x.FillsUnreadable)
-		i = putVarint(b, i, 152)
+		i = wire.PutBool(b, i, x.FillsUnreadable)
+		i = wire.PutVarint(b, i, 152)
 	}
 	if x.VerificationRequested {
-		i = putBool(b, i, x.VerificationRequested)
-		i = putVarint(b, i, 144)
+		i = wire.PutBool(b, i, x.VerificationRequested)
+		i = wire.PutVarint(b, i, 144)
 	}
 	for k := len(x.Differences) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Differences[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Differences[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 138)
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.VerifiedAt != 0 {
-		i = putVarint(b, i, uint64(x.VerifiedAt))
-		i = putVarint(b, i, 128)
+		i = wire.PutVarint(b, i, uint64(x.VerifiedAt))
+		i = wire.PutVarint(b, i, 128)
 	}
 	if x.Verification != nil {
 		{
 			end := i
-			i = x.Verification.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Verification.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 122)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.Queued {
-		i = putBool(b, i, x.Queued)
-		i = putVarint(b, i, 112)
+		i = wire.PutBool(b, i, x.Queued)
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.Superseded {
-		i = putBool(b, i, x.Superseded)
-		i = putVarint(b, i, 104)
+		i = wire.PutBool(b, i, x.Superseded)
+		i = wire.PutVarint(b, i, 104)
 	}
 	if x.LeftAt != nil {
 		{
 			end := i
-			i = x.LeftAt.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.LeftAt.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 98)
+		i = wire.PutVarint(b, i, 98)
 	}
 	if x.JoinedRevision != 0 {
-		i = putVarint(b, i, uint64(x.JoinedRevision))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.JoinedRevision))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Fault != 0 {
-		i = putVarint(b, i, uint64(x.Fault))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Fault))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Condition != 0 {
-		i = putVarint(b, i, uint64(x.Condition))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Condition))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Percent != 0 {
-		i = putVarint(b, i, uint64(x.Percent))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Percent))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.AbsentSince != 0 {
-		i = putVarint(b, i, uint64(x.AbsentSince))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.AbsentSince))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if len(x.Error) > 0 {
-		i = putString(b, i, x.Error)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Error)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Retiring {
-		i = putBool(b, i, x.Retiring)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Retiring)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Partial {
-		i = putBool(b, i, x.Partial)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Partial)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Made {
-		i = putBool(b, i, x.Made)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Made)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.InSync {
-		i = putBool(b, i, x.InSync)
-		i = putVarint(b, i, 8)
+		i = wire.PutBool(b, i, x.InSync)
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Mirror) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Mirror) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.InSync = r.varint() != 0
+			x.InSync = r.Varint() != 0
 		case 16:
-			x.Made = r.varint() != 0
+			x.Made = r.Varint() != 0
 		case 26:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 32:
-			x.Partial = r.varint() != 0
+			x.Partial = r.Varint() != 0
 		case 40:
-			x.Retiring = r.varint() != 0
+			x.Retiring = r.Varint() != 0
 		case 50:
-			x.Error = r.string()
+			x.Error = r.Text()
 		case 56:
-			x.AbsentSince = uint64(r.varint())
+			x.AbsentSince = uint64(r.Varint())
 		case 64:
-			x.Percent = uint32(r.varint())
+			x.Percent = uint32(r.Varint())
 		case 72:
-			x.Condition = CopyCondition(r.varint())
+			x.Condition = CopyCondition(r.Varint())
 		case 80:
-			x.Fault = FileFault(r.varint())
+			x.Fault = FileFault(r.Varint())
 		case 88:
-			x.JoinedRevision = uint64(r.varint())
+			x.JoinedRevision = uint64(r.Varint())
 		case 98:
-			r.require(x.LeftAt == nil)
-			x.LeftAt = readInto(new(Checkpoint), r.nested())
+			r.Require(x.LeftAt == nil)
+			x.LeftAt = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 104:
-			x.Superseded = r.varint() != 0
+			x.Superseded = r.Varint() != 0
 		case 112:
-			x.Queued = r.varint() != 0
+			x.Queued = r.Varint() != 0
 		case 122:
-			r.require(x.Verification == nil)
-			x.Verification = readInto(new(Verification), r.nested())
+			r.Require(x.Verification == nil)
+			x.Verification = wire.ReadInto(new(Verification), r.Nested())
 		case 128:
-			x.VerifiedAt = uint64(r.varint())
+			x.VerifiedAt = uint64(r.Varint())
 		case 138:
-			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
+			x.Differences = append(x.Differences, wire.ReadInto(new(Extent), r.Nested()))
 		case 144:
-			x.VerificationRequested = r.varint() != 0
+			x.VerificationRequested = r.Varint() != 0
 		case 152:
-			x.FillsUnreadable = r.varint() != 0
+			x.FillsUnreadable = r.Varint() != 0
 		case 162:
-			r.require(x.VerifyTime == nil)
-			x.VerifyTime = r.timestamp()
+			r.Require(x.VerifyTime == nil)
+			x.VerifyTime = r.Timestamp()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Mirror) shallow() *Mirror {
+func (x *Mirror) ShallowCopy() *Mirror {
 	if x == nil {
 		return nil
 	}
@@ -798,29 +800,29 @@ func (x *Mirror) shallow() *Mirror {
 		Queued:                x.Queued,
 		Verification:          x.Verification,
 		VerifiedAt:            x.VerifiedAt,
-		Differences:           cloneList(x.Differences),
+		Differences:           wire.CloneList(x.Differences),
 		VerificationRequested: x.VerificationRequested,
 		FillsUnreadable:       x.FillsUnreadable,
 		VerifyTime:            x.VerifyTime,
-		unknownFields:         cloneList(x.unknownFields),
+		unknownFields:         wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Mirror) clone() *Mirror {
-	if x = x.shallow(); x == nil {
+func (x *Mirror) DeepCopy() *Mirror {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Key = cloneList(x.Key)
-	x.LeftAt = x.LeftAt.clone()
-	x.Verification = x.Verification.clone()
+	x.Key = wire.CloneList(x.Key)
+	x.LeftAt = x.LeftAt.DeepCopy()
+	x.Verification = x.Verification.DeepCopy()
 	for i, v := range x.Differences {
-		x.Differences[i] = v.clone()
+		x.Differences[i] = v.DeepCopy()
 	}
-	x.VerifyTime = cloneTimestamp(x.VerifyTime)
+	x.VerifyTime = wire.CloneTimestamp(x.VerifyTime)
 	return x
 }
 
-func (x *Mirror) equal(y *Mirror) bool {
+func (x *Mirror) EqualTo(y *Mirror) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -828,13 +830,13 @@ func (x *Mirror) equal(y *Mirror) bool {
 		return false
 	}
 	for i, v := range x.Differences {
-		if !(v.equal(y.Differences[i])) {
+		if !(v.EqualTo(y.Differences[i])) {
 			return false
 		}
 	}
 	return x.InSync == y.InSync &&
 		x.Made == y.Made &&
-		equalList(x.Key, y.Key) &&
+		wire.EqualList(x.Key, y.Key) &&
 		x.Partial == y.Partial &&
 		x.Retiring == y.Retiring &&
 		x.Error == y.Error &&
@@ -843,18 +845,18 @@ func (x *Mirror) equal(y *Mirror) bool {
 		x.Condition == y.Condition &&
 		x.Fault == y.Fault &&
 		x.JoinedRevision == y.JoinedRevision &&
-		x.LeftAt.equal(y.LeftAt) &&
+		x.LeftAt.EqualTo(y.LeftAt) &&
 		x.Superseded == y.Superseded &&
 		x.Queued == y.Queued &&
-		x.Verification.equal(y.Verification) &&
+		x.Verification.EqualTo(y.Verification) &&
 		x.VerifiedAt == y.VerifiedAt &&
 		x.VerificationRequested == y.VerificationRequested &&
 		x.FillsUnreadable == y.FillsUnreadable &&
-		equalTimestamp(x.VerifyTime, y.VerifyTime) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.VerifyTime, y.VerifyTime) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CopyID) sizeWire() (n int) {
+func (x *CopyID) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -867,78 +869,78 @@ func (x *CopyID) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CopyID) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CopyID) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Copy != 0 {
-		i = putVarint(b, i, uint64(x.Copy))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *CopyID) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CopyID) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Copy = uint64(r.varint())
+			x.Copy = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CopyID) shallow() *CopyID {
+func (x *CopyID) ShallowCopy() *CopyID {
 	if x == nil {
 		return nil
 	}
 	return &CopyID{
 		NodeId:        x.NodeId,
 		Copy:          x.Copy,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CopyID) clone() *CopyID {
-	if x = x.shallow(); x == nil {
+func (x *CopyID) DeepCopy() *CopyID {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CopyID) equal(y *CopyID) bool {
+func (x *CopyID) EqualTo(y *CopyID) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.Copy == y.Copy &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CopyLabel) sizeWire() (n int) {
+func (x *CopyLabel) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Epoch != nil {
-		n += 1 + protowire.SizeBytes(x.Epoch.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Epoch.SizeWire())
 	}
 	if x.Session != nil {
-		n += 1 + protowire.SizeBytes(x.Session.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Session.SizeWire())
 	}
 	if x.Wrote != nil {
-		n += 1 + protowire.SizeBytes(x.Wrote.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Wrote.SizeWire())
 	}
 	for _, v := range x.Members {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Partial {
 		n += 1 + 1
@@ -947,13 +949,13 @@ func (x *CopyLabel) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.SizeBytes))
 	}
 	if x.Checkpoint != nil {
-		n += 1 + protowire.SizeBytes(x.Checkpoint.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Checkpoint.SizeWire())
 	}
 	if x.Confirmed != nil {
-		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Confirmed.SizeWire())
 	}
 	if x.Log != nil {
-		n += 1 + protowire.SizeBytes(x.Log.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Log.SizeWire())
 	}
 	if x.Mark != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Mark))
@@ -961,119 +963,119 @@ func (x *CopyLabel) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CopyLabel) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CopyLabel) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Mark != 0 {
-		i = putVarint(b, i, uint64(x.Mark))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.Mark))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Log != nil {
 		{
 			end := i
-			i = x.Log.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Log.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.Confirmed != nil {
 		{
 			end := i
-			i = x.Confirmed.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Confirmed.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Checkpoint != nil {
 		{
 			end := i
-			i = x.Checkpoint.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Checkpoint.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.SizeBytes != 0 {
-		i = putVarint(b, i, uint64(x.SizeBytes))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.SizeBytes))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Partial {
-		i = putBool(b, i, x.Partial)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Partial)
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Members) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Members[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Members[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Wrote != nil {
 		{
 			end := i
-			i = x.Wrote.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Wrote.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Session != nil {
 		{
 			end := i
-			i = x.Session.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Session.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Epoch != nil {
 		{
 			end := i
-			i = x.Epoch.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CopyLabel) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CopyLabel) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Epoch == nil)
-			x.Epoch = readInto(new(Incarnation), r.nested())
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
 		case 18:
-			r.require(x.Session == nil)
-			x.Session = readInto(new(Incarnation), r.nested())
+			r.Require(x.Session == nil)
+			x.Session = wire.ReadInto(new(Incarnation), r.Nested())
 		case 34:
-			r.require(x.Wrote == nil)
-			x.Wrote = readInto(new(Incarnation), r.nested())
+			r.Require(x.Wrote == nil)
+			x.Wrote = wire.ReadInto(new(Incarnation), r.Nested())
 		case 42:
-			x.Members = append(x.Members, readInto(new(CopyID), r.nested()))
+			x.Members = append(x.Members, wire.ReadInto(new(CopyID), r.Nested()))
 		case 48:
-			x.Partial = r.varint() != 0
+			x.Partial = r.Varint() != 0
 		case 56:
-			x.SizeBytes = uint64(r.varint())
+			x.SizeBytes = uint64(r.Varint())
 		case 66:
-			r.require(x.Checkpoint == nil)
-			x.Checkpoint = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Checkpoint == nil)
+			x.Checkpoint = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 74:
-			r.require(x.Confirmed == nil)
-			x.Confirmed = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Confirmed == nil)
+			x.Confirmed = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 82:
-			r.require(x.Log == nil)
-			x.Log = readInto(new(ActivityLog), r.nested())
+			r.Require(x.Log == nil)
+			x.Log = wire.ReadInto(new(ActivityLog), r.Nested())
 		case 88:
-			x.Mark = uint64(r.varint())
+			x.Mark = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CopyLabel) shallow() *CopyLabel {
+func (x *CopyLabel) ShallowCopy() *CopyLabel {
 	if x == nil {
 		return nil
 	}
@@ -1081,34 +1083,34 @@ func (x *CopyLabel) shallow() *CopyLabel {
 		Epoch:         x.Epoch,
 		Session:       x.Session,
 		Wrote:         x.Wrote,
-		Members:       cloneList(x.Members),
+		Members:       wire.CloneList(x.Members),
 		Partial:       x.Partial,
 		SizeBytes:     x.SizeBytes,
 		Checkpoint:    x.Checkpoint,
 		Confirmed:     x.Confirmed,
 		Log:           x.Log,
 		Mark:          x.Mark,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CopyLabel) clone() *CopyLabel {
-	if x = x.shallow(); x == nil {
+func (x *CopyLabel) DeepCopy() *CopyLabel {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Epoch = x.Epoch.clone()
-	x.Session = x.Session.clone()
-	x.Wrote = x.Wrote.clone()
+	x.Epoch = x.Epoch.DeepCopy()
+	x.Session = x.Session.DeepCopy()
+	x.Wrote = x.Wrote.DeepCopy()
 	for i, v := range x.Members {
-		x.Members[i] = v.clone()
+		x.Members[i] = v.DeepCopy()
 	}
-	x.Checkpoint = x.Checkpoint.clone()
-	x.Confirmed = x.Confirmed.clone()
-	x.Log = x.Log.clone()
+	x.Checkpoint = x.Checkpoint.DeepCopy()
+	x.Confirmed = x.Confirmed.DeepCopy()
+	x.Log = x.Log.DeepCopy()
 	return x
 }
 
-func (x *CopyLabel) equal(y *CopyLabel) bool {
+func (x *CopyLabel) EqualTo(y *CopyLabel) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1116,31 +1118,31 @@ func (x *CopyLabel) equal(y *CopyLabel) bool {
 		return false
 	}
 	for i, v := range x.Members {
-		if !(v.equal(y.Members[i])) {
+		if !(v.EqualTo(y.Members[i])) {
 			return false
 		}
 	}
-	return x.Epoch.equal(y.Epoch) &&
-		x.Session.equal(y.Session) &&
-		x.Wrote.equal(y.Wrote) &&
+	return x.Epoch.EqualTo(y.Epoch) &&
+		x.Session.EqualTo(y.Session) &&
+		x.Wrote.EqualTo(y.Wrote) &&
 		x.Partial == y.Partial &&
 		x.SizeBytes == y.SizeBytes &&
-		x.Checkpoint.equal(y.Checkpoint) &&
-		x.Confirmed.equal(y.Confirmed) &&
-		x.Log.equal(y.Log) &&
+		x.Checkpoint.EqualTo(y.Checkpoint) &&
+		x.Confirmed.EqualTo(y.Confirmed) &&
+		x.Log.EqualTo(y.Log) &&
 		x.Mark == y.Mark &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FoundCopy) sizeWire() (n int) {
+func (x *FoundCopy) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
 	}
 	if x.Label != nil {
-		n += 1 + protowire.SizeBytes(x.Label.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Label.SizeWire())
 	}
 	if len(x.Key) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Key))
@@ -1151,60 +1153,60 @@ func (x *FoundCopy) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundCopy) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FoundCopy) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Label != nil {
 		{
 			end := i
-			i = x.Label.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Label.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Id != nil {
 		{
 			end := i
-			i = x.Id.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Id.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *FoundCopy) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FoundCopy) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Id == nil)
-			x.Id = readInto(new(CopyID), r.nested())
+			r.Require(x.Id == nil)
+			x.Id = wire.ReadInto(new(CopyID), r.Nested())
 		case 18:
-			r.require(x.Label == nil)
-			x.Label = readInto(new(CopyLabel), r.nested())
+			r.Require(x.Label == nil)
+			x.Label = wire.ReadInto(new(CopyLabel), r.Nested())
 		case 26:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 32:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FoundCopy) shallow() *FoundCopy {
+func (x *FoundCopy) ShallowCopy() *FoundCopy {
 	if x == nil {
 		return nil
 	}
@@ -1213,32 +1215,32 @@ func (x *FoundCopy) shallow() *FoundCopy {
 		Label:         x.Label,
 		Key:           x.Key,
 		SizeMib:       x.SizeMib,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FoundCopy) clone() *FoundCopy {
-	if x = x.shallow(); x == nil {
+func (x *FoundCopy) DeepCopy() *FoundCopy {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Id = x.Id.clone()
-	x.Label = x.Label.clone()
-	x.Key = cloneList(x.Key)
+	x.Id = x.Id.DeepCopy()
+	x.Label = x.Label.DeepCopy()
+	x.Key = wire.CloneList(x.Key)
 	return x
 }
 
-func (x *FoundCopy) equal(y *FoundCopy) bool {
+func (x *FoundCopy) EqualTo(y *FoundCopy) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Id.equal(y.Id) &&
-		x.Label.equal(y.Label) &&
-		equalList(x.Key, y.Key) &&
+	return x.Id.EqualTo(y.Id) &&
+		x.Label.EqualTo(y.Label) &&
+		wire.EqualList(x.Key, y.Key) &&
 		x.SizeMib == y.SizeMib &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *InSyncChange) sizeWire() (n int) {
+func (x *InSyncChange) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1252,110 +1254,110 @@ func (x *InSyncChange) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.SessionKey))
 	}
 	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
 	}
 	if x.Checkpoint != nil {
-		n += 1 + protowire.SizeBytes(x.Checkpoint.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Checkpoint.SizeWire())
 	}
 	if x.Confirmed != nil {
-		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Confirmed.SizeWire())
 	}
 	if x.Verification != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Verification))
 	}
 	for _, v := range x.Differences {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *InSyncChange) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *InSyncChange) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Differences) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Differences[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Differences[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Verification != 0 {
-		i = putVarint(b, i, uint64(x.Verification))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Verification))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Confirmed != nil {
 		{
 			end := i
-			i = x.Confirmed.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Confirmed.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Checkpoint != nil {
 		{
 			end := i
-			i = x.Checkpoint.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Checkpoint.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Id != nil {
 		{
 			end := i
-			i = x.Id.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Id.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.SessionKey) > 0 {
-		i = putBytes(b, i, x.SessionKey)
-		i = putVarint(b, i, uint64(len(x.SessionKey)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.SessionKey)
+		i = wire.PutVarint(b, i, uint64(len(x.SessionKey)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Version != 0 {
-		i = putVarint(b, i, uint64(x.Version))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Version))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Kind != 0 {
-		i = putVarint(b, i, uint64(x.Kind))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *InSyncChange) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *InSyncChange) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Kind = InSyncChangeKind(r.varint())
+			x.Kind = InSyncChangeKind(r.Varint())
 		case 16:
-			x.Version = uint64(r.varint())
+			x.Version = uint64(r.Varint())
 		case 26:
-			x.SessionKey = r.bytes()
+			x.SessionKey = r.Bytes()
 		case 34:
-			r.require(x.Id == nil)
-			x.Id = readInto(new(CopyID), r.nested())
+			r.Require(x.Id == nil)
+			x.Id = wire.ReadInto(new(CopyID), r.Nested())
 		case 42:
-			r.require(x.Checkpoint == nil)
-			x.Checkpoint = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Checkpoint == nil)
+			x.Checkpoint = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 50:
-			r.require(x.Confirmed == nil)
-			x.Confirmed = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Confirmed == nil)
+			x.Confirmed = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 56:
-			x.Verification = uint64(r.varint())
+			x.Verification = uint64(r.Varint())
 		case 66:
-			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
+			x.Differences = append(x.Differences, wire.ReadInto(new(Extent), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *InSyncChange) shallow() *InSyncChange {
+func (x *InSyncChange) ShallowCopy() *InSyncChange {
 	if x == nil {
 		return nil
 	}
@@ -1367,26 +1369,26 @@ func (x *InSyncChange) shallow() *InSyncChange {
 		Checkpoint:    x.Checkpoint,
 		Confirmed:     x.Confirmed,
 		Verification:  x.Verification,
-		Differences:   cloneList(x.Differences),
-		unknownFields: cloneList(x.unknownFields),
+		Differences:   wire.CloneList(x.Differences),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *InSyncChange) clone() *InSyncChange {
-	if x = x.shallow(); x == nil {
+func (x *InSyncChange) DeepCopy() *InSyncChange {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.SessionKey = cloneList(x.SessionKey)
-	x.Id = x.Id.clone()
-	x.Checkpoint = x.Checkpoint.clone()
-	x.Confirmed = x.Confirmed.clone()
+	x.SessionKey = wire.CloneList(x.SessionKey)
+	x.Id = x.Id.DeepCopy()
+	x.Checkpoint = x.Checkpoint.DeepCopy()
+	x.Confirmed = x.Confirmed.DeepCopy()
 	for i, v := range x.Differences {
-		x.Differences[i] = v.clone()
+		x.Differences[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *InSyncChange) equal(y *InSyncChange) bool {
+func (x *InSyncChange) EqualTo(y *InSyncChange) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1394,26 +1396,26 @@ func (x *InSyncChange) equal(y *InSyncChange) bool {
 		return false
 	}
 	for i, v := range x.Differences {
-		if !(v.equal(y.Differences[i])) {
+		if !(v.EqualTo(y.Differences[i])) {
 			return false
 		}
 	}
 	return x.Kind == y.Kind &&
 		x.Version == y.Version &&
-		equalList(x.SessionKey, y.SessionKey) &&
-		x.Id.equal(y.Id) &&
-		x.Checkpoint.equal(y.Checkpoint) &&
-		x.Confirmed.equal(y.Confirmed) &&
+		wire.EqualList(x.SessionKey, y.SessionKey) &&
+		x.Id.EqualTo(y.Id) &&
+		x.Checkpoint.EqualTo(y.Checkpoint) &&
+		x.Confirmed.EqualTo(y.Confirmed) &&
 		x.Verification == y.Verification &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CopyProgress) sizeWire() (n int) {
+func (x *CopyProgress) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
 	}
 	if x.Percent != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Percent))
@@ -1424,48 +1426,48 @@ func (x *CopyProgress) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CopyProgress) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CopyProgress) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Condition != 0 {
-		i = putVarint(b, i, uint64(x.Condition))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Condition))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Percent != 0 {
-		i = putVarint(b, i, uint64(x.Percent))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Percent))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != nil {
 		{
 			end := i
-			i = x.Id.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Id.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CopyProgress) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CopyProgress) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Id == nil)
-			x.Id = readInto(new(CopyID), r.nested())
+			r.Require(x.Id == nil)
+			x.Id = wire.ReadInto(new(CopyID), r.Nested())
 		case 16:
-			x.Percent = uint32(r.varint())
+			x.Percent = uint32(r.Varint())
 		case 24:
-			x.Condition = CopyCondition(r.varint())
+			x.Condition = CopyCondition(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CopyProgress) shallow() *CopyProgress {
+func (x *CopyProgress) ShallowCopy() *CopyProgress {
 	if x == nil {
 		return nil
 	}
@@ -1473,46 +1475,46 @@ func (x *CopyProgress) shallow() *CopyProgress {
 		Id:            x.Id,
 		Percent:       x.Percent,
 		Condition:     x.Condition,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CopyProgress) clone() *CopyProgress {
-	if x = x.shallow(); x == nil {
+func (x *CopyProgress) DeepCopy() *CopyProgress {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Id = x.Id.clone()
+	x.Id = x.Id.DeepCopy()
 	return x
 }
 
-func (x *CopyProgress) equal(y *CopyProgress) bool {
+func (x *CopyProgress) EqualTo(y *CopyProgress) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Id.equal(y.Id) &&
+	return x.Id.EqualTo(y.Id) &&
 		x.Percent == y.Percent &&
 		x.Condition == y.Condition &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ReplicationReport) sizeWire() (n int) {
+func (x *ReplicationReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Label != nil {
-		n += 1 + protowire.SizeBytes(x.Label.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Label.SizeWire())
 	}
 	if len(x.Key) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Key))
 	}
 	if x.Change != nil {
-		n += 1 + protowire.SizeBytes(x.Change.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Change.SizeWire())
 	}
 	for _, v := range x.Progress {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Healed {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.InSession {
 		n += 1 + 1
@@ -1520,80 +1522,80 @@ func (x *ReplicationReport) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ReplicationReport) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ReplicationReport) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.InSession {
-		i = putBool(b, i, x.InSession)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.InSession)
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Healed) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Healed[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Healed[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Progress) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Progress[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Progress[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Change != nil {
 		{
 			end := i
-			i = x.Change.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Change.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Label != nil {
 		{
 			end := i
-			i = x.Label.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Label.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ReplicationReport) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ReplicationReport) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Label == nil)
-			x.Label = readInto(new(CopyLabel), r.nested())
+			r.Require(x.Label == nil)
+			x.Label = wire.ReadInto(new(CopyLabel), r.Nested())
 		case 18:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 26:
-			r.require(x.Change == nil)
-			x.Change = readInto(new(InSyncChange), r.nested())
+			r.Require(x.Change == nil)
+			x.Change = wire.ReadInto(new(InSyncChange), r.Nested())
 		case 34:
-			x.Progress = append(x.Progress, readInto(new(CopyProgress), r.nested()))
+			x.Progress = append(x.Progress, wire.ReadInto(new(CopyProgress), r.Nested()))
 		case 42:
-			x.Healed = append(x.Healed, readInto(new(CopyID), r.nested()))
+			x.Healed = append(x.Healed, wire.ReadInto(new(CopyID), r.Nested()))
 		case 48:
-			x.InSession = r.varint() != 0
+			x.InSession = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ReplicationReport) shallow() *ReplicationReport {
+func (x *ReplicationReport) ShallowCopy() *ReplicationReport {
 	if x == nil {
 		return nil
 	}
@@ -1601,30 +1603,30 @@ func (x *ReplicationReport) shallow() *ReplicationReport {
 		Label:         x.Label,
 		Key:           x.Key,
 		Change:        x.Change,
-		Progress:      cloneList(x.Progress),
-		Healed:        cloneList(x.Healed),
+		Progress:      wire.CloneList(x.Progress),
+		Healed:        wire.CloneList(x.Healed),
 		InSession:     x.InSession,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ReplicationReport) clone() *ReplicationReport {
-	if x = x.shallow(); x == nil {
+func (x *ReplicationReport) DeepCopy() *ReplicationReport {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Label = x.Label.clone()
-	x.Key = cloneList(x.Key)
-	x.Change = x.Change.clone()
+	x.Label = x.Label.DeepCopy()
+	x.Key = wire.CloneList(x.Key)
+	x.Change = x.Change.DeepCopy()
 	for i, v := range x.Progress {
-		x.Progress[i] = v.clone()
+		x.Progress[i] = v.DeepCopy()
 	}
 	for i, v := range x.Healed {
-		x.Healed[i] = v.clone()
+		x.Healed[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *ReplicationReport) equal(y *ReplicationReport) bool {
+func (x *ReplicationReport) EqualTo(y *ReplicationReport) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1632,7 +1634,7 @@ func (x *ReplicationReport) equal(y *ReplicationReport) bool {
 		return false
 	}
 	for i, v := range x.Progress {
-		if !(v.equal(y.Progress[i])) {
+		if !(v.EqualTo(y.Progress[i])) {
 			return false
 		}
 	}
@@ -1640,18 +1642,18 @@ func (x *ReplicationReport) equal(y *ReplicationReport) bool {
 		return false
 	}
 	for i, v := range x.Healed {
-		if !(v.equal(y.Healed[i])) {
+		if !(v.EqualTo(y.Healed[i])) {
 			return false
 		}
 	}
-	return x.Label.equal(y.Label) &&
-		equalList(x.Key, y.Key) &&
-		x.Change.equal(y.Change) &&
+	return x.Label.EqualTo(y.Label) &&
+		wire.EqualList(x.Key, y.Key) &&
+		x.Change.EqualTo(y.Change) &&
 		x.InSession == y.InSession &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ReplicationOrder) sizeWire() (n int) {
+func (x *ReplicationOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1662,135 +1664,135 @@ func (x *ReplicationOrder) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Version))
 	}
 	if x.Epoch != nil {
-		n += 1 + protowire.SizeBytes(x.Epoch.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Epoch.SizeWire())
 	}
 	if len(x.SessionKey) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.SessionKey))
 	}
 	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
 	}
 	if x.Writer {
 		n += 1 + 1
 	}
 	for _, v := range x.Peers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.CatchUpBytesPerSecond != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.CatchUpBytesPerSecond))
 	}
 	for _, v := range x.Prefetch {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Confirmed != nil {
-		n += 1 + protowire.SizeBytes(x.Confirmed.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Confirmed.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ReplicationOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ReplicationOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Confirmed != nil {
 		{
 			end := i
-			i = x.Confirmed.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Confirmed.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	for k := len(x.Prefetch) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Prefetch[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Prefetch[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.CatchUpBytesPerSecond != 0 {
-		i = putVarint(b, i, uint64(x.CatchUpBytesPerSecond))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.CatchUpBytesPerSecond))
+		i = wire.PutVarint(b, i, 64)
 	}
 	for k := len(x.Peers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Peers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Peers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Writer {
-		i = putBool(b, i, x.Writer)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Writer)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Id != nil {
 		{
 			end := i
-			i = x.Id.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Id.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.SessionKey) > 0 {
-		i = putBytes(b, i, x.SessionKey)
-		i = putVarint(b, i, uint64(len(x.SessionKey)))
-		i = putVarint(b, i, 34)
+		i = wire.PutBytes(b, i, x.SessionKey)
+		i = wire.PutVarint(b, i, uint64(len(x.SessionKey)))
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Epoch != nil {
 		{
 			end := i
-			i = x.Epoch.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Version != 0 {
-		i = putVarint(b, i, uint64(x.Version))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Version))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *ReplicationOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ReplicationOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 16:
-			x.Version = uint64(r.varint())
+			x.Version = uint64(r.Varint())
 		case 26:
-			r.require(x.Epoch == nil)
-			x.Epoch = readInto(new(Incarnation), r.nested())
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
 		case 34:
-			x.SessionKey = r.bytes()
+			x.SessionKey = r.Bytes()
 		case 42:
-			r.require(x.Id == nil)
-			x.Id = readInto(new(CopyID), r.nested())
+			r.Require(x.Id == nil)
+			x.Id = wire.ReadInto(new(CopyID), r.Nested())
 		case 48:
-			x.Writer = r.varint() != 0
+			x.Writer = r.Varint() != 0
 		case 58:
-			x.Peers = append(x.Peers, readInto(new(CopyPeer), r.nested()))
+			x.Peers = append(x.Peers, wire.ReadInto(new(CopyPeer), r.Nested()))
 		case 64:
-			x.CatchUpBytesPerSecond = uint64(r.varint())
+			x.CatchUpBytesPerSecond = uint64(r.Varint())
 		case 74:
-			x.Prefetch = append(x.Prefetch, readInto(new(ArtifactSource), r.nested()))
+			x.Prefetch = append(x.Prefetch, wire.ReadInto(new(ArtifactSource), r.Nested()))
 		case 82:
-			r.require(x.Confirmed == nil)
-			x.Confirmed = readInto(new(Checkpoint), r.nested())
+			r.Require(x.Confirmed == nil)
+			x.Confirmed = wire.ReadInto(new(Checkpoint), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ReplicationOrder) shallow() *ReplicationOrder {
+func (x *ReplicationOrder) ShallowCopy() *ReplicationOrder {
 	if x == nil {
 		return nil
 	}
@@ -1801,32 +1803,32 @@ func (x *ReplicationOrder) shallow() *ReplicationOrder {
 		SessionKey:            x.SessionKey,
 		Id:                    x.Id,
 		Writer:                x.Writer,
-		Peers:                 cloneList(x.Peers),
+		Peers:                 wire.CloneList(x.Peers),
 		CatchUpBytesPerSecond: x.CatchUpBytesPerSecond,
-		Prefetch:              cloneList(x.Prefetch),
+		Prefetch:              wire.CloneList(x.Prefetch),
 		Confirmed:             x.Confirmed,
-		unknownFields:         cloneList(x.unknownFields),
+		unknownFields:         wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ReplicationOrder) clone() *ReplicationOrder {
-	if x = x.shallow(); x == nil {
+func (x *ReplicationOrder) DeepCopy() *ReplicationOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Epoch = x.Epoch.clone()
-	x.SessionKey = cloneList(x.SessionKey)
-	x.Id = x.Id.clone()
+	x.Epoch = x.Epoch.DeepCopy()
+	x.SessionKey = wire.CloneList(x.SessionKey)
+	x.Id = x.Id.DeepCopy()
 	for i, v := range x.Peers {
-		x.Peers[i] = v.clone()
+		x.Peers[i] = v.DeepCopy()
 	}
 	for i, v := range x.Prefetch {
-		x.Prefetch[i] = v.clone()
+		x.Prefetch[i] = v.DeepCopy()
 	}
-	x.Confirmed = x.Confirmed.clone()
+	x.Confirmed = x.Confirmed.DeepCopy()
 	return x
 }
 
-func (x *ReplicationOrder) equal(y *ReplicationOrder) bool {
+func (x *ReplicationOrder) EqualTo(y *ReplicationOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1834,7 +1836,7 @@ func (x *ReplicationOrder) equal(y *ReplicationOrder) bool {
 		return false
 	}
 	for i, v := range x.Peers {
-		if !(v.equal(y.Peers[i])) {
+		if !(v.EqualTo(y.Peers[i])) {
 			return false
 		}
 	}
@@ -1842,27 +1844,27 @@ func (x *ReplicationOrder) equal(y *ReplicationOrder) bool {
 		return false
 	}
 	for i, v := range x.Prefetch {
-		if !(v.equal(y.Prefetch[i])) {
+		if !(v.EqualTo(y.Prefetch[i])) {
 			return false
 		}
 	}
 	return x.Generation == y.Generation &&
 		x.Version == y.Version &&
-		x.Epoch.equal(y.Epoch) &&
-		equalList(x.SessionKey, y.SessionKey) &&
-		x.Id.equal(y.Id) &&
+		x.Epoch.EqualTo(y.Epoch) &&
+		wire.EqualList(x.SessionKey, y.SessionKey) &&
+		x.Id.EqualTo(y.Id) &&
 		x.Writer == y.Writer &&
 		x.CatchUpBytesPerSecond == y.CatchUpBytesPerSecond &&
-		x.Confirmed.equal(y.Confirmed) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Confirmed.EqualTo(y.Confirmed) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CopyPeer) sizeWire() (n int) {
+func (x *CopyPeer) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
 	}
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
@@ -1880,7 +1882,7 @@ func (x *CopyPeer) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.LeftAt != nil {
-		n += 1 + protowire.SizeBytes(x.LeftAt.sizeWire())
+		n += 1 + protowire.SizeBytes(x.LeftAt.SizeWire())
 	}
 	if x.Superseded {
 		n += 1 + 1
@@ -1889,10 +1891,10 @@ func (x *CopyPeer) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Verification != nil {
-		n += 1 + protowire.SizeBytes(x.Verification.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Verification.SizeWire())
 	}
 	for _, v := range x.Differences {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.FillsUnreadable {
 		n += 1 + 1
@@ -1900,117 +1902,117 @@ func (x *CopyPeer) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CopyPeer) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CopyPeer) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.FillsUnreadable {
-		i = putBool(b, i, x.FillsUnreadable)
-		i = putVarint(b, i, 96)
+		i = wire.PutBool(b, i, x.FillsUnreadable)
+		i = wire.PutVarint(b, i, 96)
 	}
 	for k := len(x.Differences) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Differences[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Differences[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 90)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.Verification != nil {
 		{
 			end := i
-			i = x.Verification.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Verification.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.Queued {
-		i = putBool(b, i, x.Queued)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.Queued)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Superseded {
-		i = putBool(b, i, x.Superseded)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.Superseded)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.LeftAt != nil {
 		{
 			end := i
-			i = x.LeftAt.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.LeftAt.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Failing {
-		i = putBool(b, i, x.Failing)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Failing)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Retiring {
-		i = putBool(b, i, x.Retiring)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Retiring)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.InSync {
-		i = putBool(b, i, x.InSync)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.InSync)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Id != nil {
 		{
 			end := i
-			i = x.Id.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Id.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CopyPeer) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CopyPeer) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Id == nil)
-			x.Id = readInto(new(CopyID), r.nested())
+			r.Require(x.Id == nil)
+			x.Id = wire.ReadInto(new(CopyID), r.Nested())
 		case 18:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 26:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 32:
-			x.InSync = r.varint() != 0
+			x.InSync = r.Varint() != 0
 		case 40:
-			x.Retiring = r.varint() != 0
+			x.Retiring = r.Varint() != 0
 		case 48:
-			x.Failing = r.varint() != 0
+			x.Failing = r.Varint() != 0
 		case 58:
-			r.require(x.LeftAt == nil)
-			x.LeftAt = readInto(new(Checkpoint), r.nested())
+			r.Require(x.LeftAt == nil)
+			x.LeftAt = wire.ReadInto(new(Checkpoint), r.Nested())
 		case 64:
-			x.Superseded = r.varint() != 0
+			x.Superseded = r.Varint() != 0
 		case 72:
-			x.Queued = r.varint() != 0
+			x.Queued = r.Varint() != 0
 		case 82:
-			r.require(x.Verification == nil)
-			x.Verification = readInto(new(Verification), r.nested())
+			r.Require(x.Verification == nil)
+			x.Verification = wire.ReadInto(new(Verification), r.Nested())
 		case 90:
-			x.Differences = append(x.Differences, readInto(new(Extent), r.nested()))
+			x.Differences = append(x.Differences, wire.ReadInto(new(Extent), r.Nested()))
 		case 96:
-			x.FillsUnreadable = r.varint() != 0
+			x.FillsUnreadable = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CopyPeer) shallow() *CopyPeer {
+func (x *CopyPeer) ShallowCopy() *CopyPeer {
 	if x == nil {
 		return nil
 	}
@@ -2025,27 +2027,27 @@ func (x *CopyPeer) shallow() *CopyPeer {
 		Superseded:      x.Superseded,
 		Queued:          x.Queued,
 		Verification:    x.Verification,
-		Differences:     cloneList(x.Differences),
+		Differences:     wire.CloneList(x.Differences),
 		FillsUnreadable: x.FillsUnreadable,
-		unknownFields:   cloneList(x.unknownFields),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CopyPeer) clone() *CopyPeer {
-	if x = x.shallow(); x == nil {
+func (x *CopyPeer) DeepCopy() *CopyPeer {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Id = x.Id.clone()
-	x.Key = cloneList(x.Key)
-	x.LeftAt = x.LeftAt.clone()
-	x.Verification = x.Verification.clone()
+	x.Id = x.Id.DeepCopy()
+	x.Key = wire.CloneList(x.Key)
+	x.LeftAt = x.LeftAt.DeepCopy()
+	x.Verification = x.Verification.DeepCopy()
 	for i, v := range x.Differences {
-		x.Differences[i] = v.clone()
+		x.Differences[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *CopyPeer) equal(y *CopyPeer) bool {
+func (x *CopyPeer) EqualTo(y *CopyPeer) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2053,30 +2055,30 @@ func (x *CopyPeer) equal(y *CopyPeer) bool {
 		return false
 	}
 	for i, v := range x.Differences {
-		if !(v.equal(y.Differences[i])) {
+		if !(v.EqualTo(y.Differences[i])) {
 			return false
 		}
 	}
-	return x.Id.equal(y.Id) &&
+	return x.Id.EqualTo(y.Id) &&
 		x.Address == y.Address &&
-		equalList(x.Key, y.Key) &&
+		wire.EqualList(x.Key, y.Key) &&
 		x.InSync == y.InSync &&
 		x.Retiring == y.Retiring &&
 		x.Failing == y.Failing &&
-		x.LeftAt.equal(y.LeftAt) &&
+		x.LeftAt.EqualTo(y.LeftAt) &&
 		x.Superseded == y.Superseded &&
 		x.Queued == y.Queued &&
-		x.Verification.equal(y.Verification) &&
+		x.Verification.EqualTo(y.Verification) &&
 		x.FillsUnreadable == y.FillsUnreadable &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ArtifactSource) sizeWire() (n int) {
+func (x *ArtifactSource) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Artifact != nil {
-		n += 1 + protowire.SizeBytes(x.Artifact.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Artifact.SizeWire())
 	}
 	for _, v := range x.Addresses {
 		n += 1 + protowire.SizeBytes(len(v))
@@ -2084,61 +2086,61 @@ func (x *ArtifactSource) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ArtifactSource) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ArtifactSource) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Addresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Addresses[k])
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Addresses[k])
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Artifact != nil {
 		{
 			end := i
-			i = x.Artifact.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Artifact.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ArtifactSource) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ArtifactSource) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Artifact == nil)
-			x.Artifact = readInto(new(Artifact), r.nested())
+			r.Require(x.Artifact == nil)
+			x.Artifact = wire.ReadInto(new(v1.ImageRef), r.Nested())
 		case 18:
-			x.Addresses = append(x.Addresses, r.string())
+			x.Addresses = append(x.Addresses, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ArtifactSource) shallow() *ArtifactSource {
+func (x *ArtifactSource) ShallowCopy() *ArtifactSource {
 	if x == nil {
 		return nil
 	}
 	return &ArtifactSource{
 		Artifact:      x.Artifact,
-		Addresses:     cloneList(x.Addresses),
-		unknownFields: cloneList(x.unknownFields),
+		Addresses:     wire.CloneList(x.Addresses),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ArtifactSource) clone() *ArtifactSource {
-	if x = x.shallow(); x == nil {
+func (x *ArtifactSource) DeepCopy() *ArtifactSource {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Artifact = x.Artifact.clone()
+	x.Artifact = x.Artifact.DeepCopy()
 	return x
 }
 
-func (x *ArtifactSource) equal(y *ArtifactSource) bool {
+func (x *ArtifactSource) EqualTo(y *ArtifactSource) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2150,6 +2152,6 @@ func (x *ArtifactSource) equal(y *ArtifactSource) bool {
 			return false
 		}
 	}
-	return x.Artifact.equal(y.Artifact) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Artifact.EqualTo(y.Artifact) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

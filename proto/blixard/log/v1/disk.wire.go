@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_disk_proto_rawDesc)-499) + uint(499-len(file_blixard_log_v1_disk_proto_rawDesc))
 
-func (x *OrphanedDisk) sizeWire() (n int) {
+func (x *OrphanedDisk) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -32,7 +33,7 @@ func (x *OrphanedDisk) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Reason))
 	}
 	if x.OrphanTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.OrphanTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.OrphanTime))
 	}
 	if x.SizeBytes != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.SizeBytes))
@@ -49,96 +50,96 @@ func (x *OrphanedDisk) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *OrphanedDisk) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *OrphanedDisk) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Path) > 0 {
-		i = putString(b, i, x.Path)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.Path)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Format != 0 {
-		i = putVarint(b, i, uint64(x.Format))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Format))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.SizeBytes != 0 {
-		i = putVarint(b, i, uint64(x.SizeBytes))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.SizeBytes))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.OrphanTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.OrphanTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.OrphanTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Reason) > 0 {
-		i = putString(b, i, x.Reason)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.Disk) > 0 {
-		i = putString(b, i, x.Disk)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Disk)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.VmUid) > 0 {
-		i = putString(b, i, x.VmUid)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.VmUid)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Id) > 0 {
-		i = putString(b, i, x.Id)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Id)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *OrphanedDisk) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *OrphanedDisk) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Id = r.string()
+			x.Id = r.Text()
 		case 18:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 26:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 34:
-			x.VmUid = r.string()
+			x.VmUid = r.Text()
 		case 42:
-			x.Disk = r.string()
+			x.Disk = r.Text()
 		case 50:
-			x.Reason = r.string()
+			x.Reason = r.Text()
 		case 58:
-			r.require(x.OrphanTime == nil)
-			x.OrphanTime = r.timestamp()
+			r.Require(x.OrphanTime == nil)
+			x.OrphanTime = r.Timestamp()
 		case 64:
-			x.SizeBytes = uint64(r.varint())
+			x.SizeBytes = uint64(r.Varint())
 		case 72:
-			x.Format = VolumeFormat(r.varint())
+			x.Format = VolumeFormat(r.Varint())
 		case 80:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 90:
-			x.Path = r.string()
+			x.Path = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *OrphanedDisk) shallow() *OrphanedDisk {
+func (x *OrphanedDisk) ShallowCopy() *OrphanedDisk {
 	if x == nil {
 		return nil
 	}
@@ -154,19 +155,19 @@ func (x *OrphanedDisk) shallow() *OrphanedDisk {
 		Format:        x.Format,
 		SizeMib:       x.SizeMib,
 		Path:          x.Path,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *OrphanedDisk) clone() *OrphanedDisk {
-	if x = x.shallow(); x == nil {
+func (x *OrphanedDisk) DeepCopy() *OrphanedDisk {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.OrphanTime = cloneTimestamp(x.OrphanTime)
+	x.OrphanTime = wire.CloneTimestamp(x.OrphanTime)
 	return x
 }
 
-func (x *OrphanedDisk) equal(y *OrphanedDisk) bool {
+func (x *OrphanedDisk) EqualTo(y *OrphanedDisk) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -176,10 +177,10 @@ func (x *OrphanedDisk) equal(y *OrphanedDisk) bool {
 		x.VmUid == y.VmUid &&
 		x.Disk == y.Disk &&
 		x.Reason == y.Reason &&
-		equalTimestamp(x.OrphanTime, y.OrphanTime) &&
+		wire.EqualTime(x.OrphanTime, y.OrphanTime) &&
 		x.SizeBytes == y.SizeBytes &&
 		x.Format == y.Format &&
 		x.SizeMib == y.SizeMib &&
 		x.Path == y.Path &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

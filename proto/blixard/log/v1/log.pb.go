@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -1863,7 +1864,7 @@ func (x *InitOp) GetNetworkCidr() string {
 type CreateVMOp struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec         *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Spec         *v1.VMSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	ValidateOnly bool                   `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// With an empty name: the name is this and the index of the entry.
 	NamePrefix string    `protobuf:"bytes,230,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
@@ -1915,7 +1916,7 @@ func (x *CreateVMOp) GetName() string {
 	return ""
 }
 
-func (x *CreateVMOp) GetSpec() *VMSpec {
+func (x *CreateVMOp) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -1967,7 +1968,7 @@ func (x *CreateVMOp) GetBeforeUpload() bool {
 type UpdateVMOp struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec           *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Spec           *v1.VMSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	ValidateOnly   bool                   `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	Restart        bool                   `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`
 	Uid            string                 `protobuf:"bytes,5,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -2020,7 +2021,7 @@ func (x *UpdateVMOp) GetName() string {
 	return ""
 }
 
-func (x *UpdateVMOp) GetSpec() *VMSpec {
+func (x *UpdateVMOp) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -3339,8 +3340,8 @@ type CreateVolumeOp struct {
 	Host  string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// A client will upload the content. The volume therefore needs a host at once, which must also
 	// have room for the VM in beside.
-	Written       bool    `protobuf:"varint,4,opt,name=written,proto3" json:"written,omitempty"`
-	Beside        *VMSpec `protobuf:"bytes,5,opt,name=beside,proto3" json:"beside,omitempty"`
+	Written       bool       `protobuf:"varint,4,opt,name=written,proto3" json:"written,omitempty"`
+	Beside        *v1.VMSpec `protobuf:"bytes,5,opt,name=beside,proto3" json:"beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3403,7 +3404,7 @@ func (x *CreateVolumeOp) GetWritten() bool {
 	return false
 }
 
-func (x *CreateVolumeOp) GetBeside() *VMSpec {
+func (x *CreateVolumeOp) GetBeside() *v1.VMSpec {
 	if x != nil {
 		return x.Beside
 	}
@@ -3983,10 +3984,10 @@ type AddSnapshotOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The name of a node; empty: the cluster chooses.
-	Host       string     `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	Vm         string     `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
-	Spec       *VMSpec    `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	Hypervisor Hypervisor `protobuf:"varint,5,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Host       string        `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Vm         string        `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
+	Spec       *v1.VMSpec    `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	Hypervisor v1.Hypervisor `protobuf:"varint,5,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The version of the hypervisor.
 	Version       string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4044,18 +4045,18 @@ func (x *AddSnapshotOp) GetVm() string {
 	return ""
 }
 
-func (x *AddSnapshotOp) GetSpec() *VMSpec {
+func (x *AddSnapshotOp) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
 	return nil
 }
 
-func (x *AddSnapshotOp) GetHypervisor() Hypervisor {
+func (x *AddSnapshotOp) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *AddSnapshotOp) GetVersion() string {
@@ -7269,7 +7270,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9&\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9&\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7404,22 +7405,22 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xb0\x02\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xac\x02\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12#\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12#\n" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\x12 \n" +
 	"\vname_prefix\x18\xe6\x01 \x01(\tR\n" +
 	"namePrefix\x126\n" +
 	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\x12\x19\n" +
 	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
-	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xc0\x02\n" +
+	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xbc\x02\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12#\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12#\n" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\x12\x18\n" +
 	"\arestart\x18\x04 \x01(\bR\arestart\x12\x10\n" +
 	"\x03uid\x18\x05 \x01(\tR\x03uid\x12'\n" +
@@ -7518,13 +7519,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x14AddFloatingAddressOp\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\"3\n" +
 	"\x17DeleteFloatingAddressOp\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xb2\x01\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xae\x01\n" +
 	"\x0eCreateVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
-	"\awritten\x18\x04 \x01(\bR\awritten\x12.\n" +
-	"\x06beside\x18\x05 \x01(\v2\x16.blixard.log.v1.VMSpecR\x06beside\"=\n" +
+	"\awritten\x18\x04 \x01(\bR\awritten\x12*\n" +
+	"\x06beside\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x06beside\"=\n" +
 	"\fGrowVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"9\n" +
@@ -7555,14 +7556,14 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0fCloneSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x16\n" +
-	"\x06memory\x18\x03 \x01(\bR\x06memory\"\xc9\x01\n" +
+	"\x06memory\x18\x03 \x01(\bR\x06memory\"\xc1\x01\n" +
 	"\rAddSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x0e\n" +
-	"\x02vm\x18\x03 \x01(\tR\x02vm\x12*\n" +
-	"\x04spec\x18\x04 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12:\n" +
+	"\x02vm\x18\x03 \x01(\tR\x02vm\x12&\n" +
+	"\x04spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x126\n" +
 	"\n" +
-	"hypervisor\x18\x05 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\x05 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\tR\aversion\"l\n" +
 	"\x0fSnapshotAddedOp\x12\x12\n" +
@@ -7978,14 +7979,14 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteSecretOp)(nil),          // 95: blixard.log.v1.DeleteSecretOp
 	(*Settings)(nil),                // 96: blixard.log.v1.Settings
 	(*Authority)(nil),               // 97: blixard.log.v1.Authority
-	(*VMSpec)(nil),                  // 98: blixard.log.v1.VMSpec
+	(*v1.VMSpec)(nil),               // 98: blixard.v1.VMSpec
 	(*Pins)(nil),                    // 99: blixard.log.v1.Pins
 	(*VolumeReport)(nil),            // 100: blixard.log.v1.VolumeReport
 	(*Incarnation)(nil),             // 101: blixard.log.v1.Incarnation
 	(*NetworkSpec)(nil),             // 102: blixard.log.v1.NetworkSpec
 	(*PortRange)(nil),               // 103: blixard.log.v1.PortRange
 	(*VolumeSpec)(nil),              // 104: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),                 // 105: blixard.log.v1.Hypervisor
+	(v1.Hypervisor)(0),              // 105: blixard.v1.Hypervisor
 	(*SnapshotImage)(nil),           // 106: blixard.log.v1.SnapshotImage
 	(*HostFacts)(nil),               // 107: blixard.log.v1.HostFacts
 	(*VolumeNews)(nil),              // 108: blixard.log.v1.VolumeNews
@@ -8096,9 +8097,9 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	96,  // 76: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
 	48,  // 77: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
 	97,  // 78: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	98,  // 79: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	98,  // 79: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
 	80,  // 80: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	98,  // 81: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	98,  // 81: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
 	99,  // 82: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
 	48,  // 83: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 84: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
@@ -8110,9 +8111,9 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	102, // 90: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
 	103, // 91: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
 	104, // 92: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	98,  // 93: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	98,  // 94: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	105, // 95: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	98,  // 93: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	98,  // 94: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
+	105, // 95: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
 	106, // 96: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
 	107, // 97: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
 	57,  // 98: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation

@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17871) + uint(17871-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17874) + uint(17874-len(file_blixard_log_v1_log_proto_rawDesc))
 
-func (x *Command) sizeWire() (n int) {
+func (x *Command) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -38,969 +40,969 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.IfRevision))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.IfSession != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.IfSession))
 	}
 	if x.Credential != nil {
-		n += 2 + protowire.SizeBytes(x.Credential.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Credential.SizeWire())
 	}
 	switch o := x.Op.(type) {
 	case *Command_Init:
-		n += 1 + protowire.SizeBytes(o.Init.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Init.SizeWire())
 	case *Command_CreateVm:
-		n += 1 + protowire.SizeBytes(o.CreateVm.sizeWire())
+		n += 1 + protowire.SizeBytes(o.CreateVm.SizeWire())
 	case *Command_DeleteVm:
-		n += 1 + protowire.SizeBytes(o.DeleteVm.sizeWire())
+		n += 1 + protowire.SizeBytes(o.DeleteVm.SizeWire())
 	case *Command_Power:
-		n += 1 + protowire.SizeBytes(o.Power.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Power.SizeWire())
 	case *Command_Cordon:
-		n += 1 + protowire.SizeBytes(o.Cordon.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Cordon.SizeWire())
 	case *Command_AddNode:
-		n += 1 + protowire.SizeBytes(o.AddNode.sizeWire())
+		n += 1 + protowire.SizeBytes(o.AddNode.SizeWire())
 	case *Command_RemoveNode:
-		n += 2 + protowire.SizeBytes(o.RemoveNode.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RemoveNode.SizeWire())
 	case *Command_HostBoot:
-		n += 2 + protowire.SizeBytes(o.HostBoot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.HostBoot.SizeWire())
 	case *Command_HostReport:
-		n += 2 + protowire.SizeBytes(o.HostReport.sizeWire())
+		n += 2 + protowire.SizeBytes(o.HostReport.SizeWire())
 	case *Command_Suspect:
-		n += 2 + protowire.SizeBytes(o.Suspect.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Suspect.SizeWire())
 	case *Command_Fence:
-		n += 2 + protowire.SizeBytes(o.Fence.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Fence.SizeWire())
 	case *Command_Announce:
-		n += 2 + protowire.SizeBytes(o.Announce.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Announce.SizeWire())
 	case *Command_Tag:
-		n += 2 + protowire.SizeBytes(o.Tag.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Tag.SizeWire())
 	case *Command_Collect:
-		n += 2 + protowire.SizeBytes(o.Collect.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Collect.SizeWire())
 	case *Command_Place:
-		n += 2 + protowire.SizeBytes(o.Place.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Place.SizeWire())
 	case *Command_UpdateVm:
-		n += 2 + protowire.SizeBytes(o.UpdateVm.sizeWire())
+		n += 2 + protowire.SizeBytes(o.UpdateVm.SizeWire())
 	case *Command_RollbackVm:
-		n += 2 + protowire.SizeBytes(o.RollbackVm.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RollbackVm.SizeWire())
 	case *Command_BuildVm:
-		n += 2 + protowire.SizeBytes(o.BuildVm.sizeWire())
+		n += 2 + protowire.SizeBytes(o.BuildVm.SizeWire())
 	case *Command_SetPins:
-		n += 2 + protowire.SizeBytes(o.SetPins.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetPins.SizeWire())
 	case *Command_Clone:
-		n += 2 + protowire.SizeBytes(o.Clone.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Clone.SizeWire())
 	case *Command_Pause:
-		n += 2 + protowire.SizeBytes(o.Pause.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Pause.SizeWire())
 	case *Command_Level:
-		n += 2 + protowire.SizeBytes(o.Level.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Level.SizeWire())
 	case *Command_SessionOp:
-		n += 2 + protowire.SizeBytes(o.SessionOp.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SessionOp.SizeWire())
 	case *Command_SetSettings:
-		n += 2 + protowire.SizeBytes(o.SetSettings.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetSettings.SizeWire())
 	case *Command_Drain:
-		n += 2 + protowire.SizeBytes(o.Drain.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Drain.SizeWire())
 	case *Command_RestoreNode:
-		n += 2 + protowire.SizeBytes(o.RestoreNode.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RestoreNode.SizeWire())
 	case *Command_CreateNetwork:
-		n += 2 + protowire.SizeBytes(o.CreateNetwork.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CreateNetwork.SizeWire())
 	case *Command_DeleteNetwork:
-		n += 2 + protowire.SizeBytes(o.DeleteNetwork.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteNetwork.SizeWire())
 	case *Command_AllowHostPorts:
-		n += 2 + protowire.SizeBytes(o.AllowHostPorts.sizeWire())
+		n += 2 + protowire.SizeBytes(o.AllowHostPorts.SizeWire())
 	case *Command_AddFloatingAddress:
-		n += 2 + protowire.SizeBytes(o.AddFloatingAddress.sizeWire())
+		n += 2 + protowire.SizeBytes(o.AddFloatingAddress.SizeWire())
 	case *Command_DeleteFloatingAddress:
-		n += 2 + protowire.SizeBytes(o.DeleteFloatingAddress.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteFloatingAddress.SizeWire())
 	case *Command_CreateSnapshot:
-		n += 2 + protowire.SizeBytes(o.CreateSnapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CreateSnapshot.SizeWire())
 	case *Command_DeleteSnapshot:
-		n += 2 + protowire.SizeBytes(o.DeleteSnapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteSnapshot.SizeWire())
 	case *Command_RestoreSnapshot:
-		n += 2 + protowire.SizeBytes(o.RestoreSnapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RestoreSnapshot.SizeWire())
 	case *Command_CloneSnapshot:
-		n += 2 + protowire.SizeBytes(o.CloneSnapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CloneSnapshot.SizeWire())
 	case *Command_AddSnapshot:
-		n += 2 + protowire.SizeBytes(o.AddSnapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.AddSnapshot.SizeWire())
 	case *Command_SnapshotAdded:
-		n += 2 + protowire.SizeBytes(o.SnapshotAdded.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SnapshotAdded.SizeWire())
 	case *Command_Restore:
-		n += 2 + protowire.SizeBytes(o.Restore.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Restore.SizeWire())
 	case *Command_Settle:
-		n += 2 + protowire.SizeBytes(o.Settle.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Settle.SizeWire())
 	case *Command_Readmit:
-		n += 2 + protowire.SizeBytes(o.Readmit.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Readmit.SizeWire())
 	case *Command_ConfirmOff:
-		n += 2 + protowire.SizeBytes(o.ConfirmOff.sizeWire())
+		n += 2 + protowire.SizeBytes(o.ConfirmOff.SizeWire())
 	case *Command_ConfirmOldOff:
-		n += 2 + protowire.SizeBytes(o.ConfirmOldOff.sizeWire())
+		n += 2 + protowire.SizeBytes(o.ConfirmOldOff.SizeWire())
 	case *Command_MigrateVm:
-		n += 2 + protowire.SizeBytes(o.MigrateVm.sizeWire())
+		n += 2 + protowire.SizeBytes(o.MigrateVm.SizeWire())
 	case *Command_CancelMigration:
-		n += 2 + protowire.SizeBytes(o.CancelMigration.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CancelMigration.SizeWire())
 	case *Command_Switch:
-		n += 2 + protowire.SizeBytes(o.Switch.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Switch.SizeWire())
 	case *Command_CreateVolume:
-		n += 2 + protowire.SizeBytes(o.CreateVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CreateVolume.SizeWire())
 	case *Command_GrowVolume:
-		n += 2 + protowire.SizeBytes(o.GrowVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.GrowVolume.SizeWire())
 	case *Command_DeleteVolume:
-		n += 2 + protowire.SizeBytes(o.DeleteVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteVolume.SizeWire())
 	case *Command_SetCopies:
-		n += 2 + protowire.SizeBytes(o.SetCopies.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetCopies.SizeWire())
 	case *Command_RecoverVolume:
-		n += 2 + protowire.SizeBytes(o.RecoverVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RecoverVolume.SizeWire())
 	case *Command_RepairCopies:
-		n += 2 + protowire.SizeBytes(o.RepairCopies.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RepairCopies.SizeWire())
 	case *Command_VerifyVolume:
-		n += 2 + protowire.SizeBytes(o.VerifyVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.VerifyVolume.SizeWire())
 	case *Command_RepairVolume:
-		n += 2 + protowire.SizeBytes(o.RepairVolume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.RepairVolume.SizeWire())
 	case *Command_CreateToken:
-		n += 2 + protowire.SizeBytes(o.CreateToken.sizeWire())
+		n += 2 + protowire.SizeBytes(o.CreateToken.SizeWire())
 	case *Command_DeleteToken:
-		n += 2 + protowire.SizeBytes(o.DeleteToken.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteToken.SizeWire())
 	case *Command_Login:
-		n += 2 + protowire.SizeBytes(o.Login.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Login.SizeWire())
 	case *Command_SetRole:
-		n += 2 + protowire.SizeBytes(o.SetRole.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetRole.SizeWire())
 	case *Command_DeleteUser:
-		n += 2 + protowire.SizeBytes(o.DeleteUser.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteUser.SizeWire())
 	case *Command_SetAuthority:
-		n += 2 + protowire.SizeBytes(o.SetAuthority.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetAuthority.SizeWire())
 	case *Command_SetAddress:
-		n += 2 + protowire.SizeBytes(o.SetAddress.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetAddress.SizeWire())
 	case *Command_SetVote:
-		n += 2 + protowire.SizeBytes(o.SetVote.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetVote.SizeWire())
 	case *Command_Absence:
-		n += 2 + protowire.SizeBytes(o.Absence.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Absence.SizeWire())
 	case *Command_Found:
-		n += 2 + protowire.SizeBytes(o.Found.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Found.SizeWire())
 	case *Command_SetHostKey:
-		n += 2 + protowire.SizeBytes(o.SetHostKey.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetHostKey.SizeWire())
 	case *Command_PutSecret:
-		n += 2 + protowire.SizeBytes(o.PutSecret.sizeWire())
+		n += 2 + protowire.SizeBytes(o.PutSecret.SizeWire())
 	case *Command_ResealSecret:
-		n += 2 + protowire.SizeBytes(o.ResealSecret.sizeWire())
+		n += 2 + protowire.SizeBytes(o.ResealSecret.SizeWire())
 	case *Command_DeleteSecret:
-		n += 2 + protowire.SizeBytes(o.DeleteSecret.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteSecret.SizeWire())
 	case *Command_TagOnly:
-		n += 2 + protowire.SizeBytes(o.TagOnly.sizeWire())
+		n += 2 + protowire.SizeBytes(o.TagOnly.SizeWire())
 	case *Command_AddContainer:
-		n += 2 + protowire.SizeBytes(o.AddContainer.sizeWire())
+		n += 2 + protowire.SizeBytes(o.AddContainer.SizeWire())
 	case *Command_DeleteImage:
-		n += 2 + protowire.SizeBytes(o.DeleteImage.sizeWire())
+		n += 2 + protowire.SizeBytes(o.DeleteImage.SizeWire())
 	case *Command_SetKernel:
-		n += 2 + protowire.SizeBytes(o.SetKernel.sizeWire())
+		n += 2 + protowire.SizeBytes(o.SetKernel.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Command) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Command) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	switch o := x.Op.(type) {
 	case *Command_Init:
 		{
 			end := i
-			i = o.Init.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Init.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	case *Command_CreateVm:
 		{
 			end := i
-			i = o.CreateVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CreateVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 90)
+		i = wire.PutVarint(b, i, 90)
 	case *Command_DeleteVm:
 		{
 			end := i
-			i = o.DeleteVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 98)
+		i = wire.PutVarint(b, i, 98)
 	case *Command_Power:
 		{
 			end := i
-			i = o.Power.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Power.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	case *Command_Cordon:
 		{
 			end := i
-			i = o.Cordon.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Cordon.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 114)
+		i = wire.PutVarint(b, i, 114)
 	case *Command_AddNode:
 		{
 			end := i
-			i = o.AddNode.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.AddNode.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 122)
+		i = wire.PutVarint(b, i, 122)
 	case *Command_RemoveNode:
 		{
 			end := i
-			i = o.RemoveNode.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RemoveNode.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 130)
+		i = wire.PutVarint(b, i, 130)
 	case *Command_HostBoot:
 		{
 			end := i
-			i = o.HostBoot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.HostBoot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 138)
+		i = wire.PutVarint(b, i, 138)
 	case *Command_HostReport:
 		{
 			end := i
-			i = o.HostReport.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.HostReport.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 146)
+		i = wire.PutVarint(b, i, 146)
 	case *Command_Suspect:
 		{
 			end := i
-			i = o.Suspect.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Suspect.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 154)
+		i = wire.PutVarint(b, i, 154)
 	case *Command_Fence:
 		{
 			end := i
-			i = o.Fence.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Fence.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 162)
+		i = wire.PutVarint(b, i, 162)
 	case *Command_Announce:
 		{
 			end := i
-			i = o.Announce.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Announce.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 170)
+		i = wire.PutVarint(b, i, 170)
 	case *Command_Tag:
 		{
 			end := i
-			i = o.Tag.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Tag.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 178)
+		i = wire.PutVarint(b, i, 178)
 	case *Command_Collect:
 		{
 			end := i
-			i = o.Collect.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Collect.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 186)
+		i = wire.PutVarint(b, i, 186)
 	case *Command_Place:
 		{
 			end := i
-			i = o.Place.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Place.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 194)
+		i = wire.PutVarint(b, i, 194)
 	case *Command_UpdateVm:
 		{
 			end := i
-			i = o.UpdateVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.UpdateVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 202)
+		i = wire.PutVarint(b, i, 202)
 	case *Command_RollbackVm:
 		{
 			end := i
-			i = o.RollbackVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RollbackVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 210)
+		i = wire.PutVarint(b, i, 210)
 	case *Command_BuildVm:
 		{
 			end := i
-			i = o.BuildVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.BuildVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 218)
+		i = wire.PutVarint(b, i, 218)
 	case *Command_SetPins:
 		{
 			end := i
-			i = o.SetPins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetPins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 226)
+		i = wire.PutVarint(b, i, 226)
 	case *Command_Clone:
 		{
 			end := i
-			i = o.Clone.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Clone.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 234)
+		i = wire.PutVarint(b, i, 234)
 	case *Command_Pause:
 		{
 			end := i
-			i = o.Pause.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Pause.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 242)
+		i = wire.PutVarint(b, i, 242)
 	case *Command_Level:
 		{
 			end := i
-			i = o.Level.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Level.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 250)
+		i = wire.PutVarint(b, i, 250)
 	case *Command_SessionOp:
 		{
 			end := i
-			i = o.SessionOp.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SessionOp.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1282)
+		i = wire.PutVarint(b, i, 1282)
 	case *Command_SetSettings:
 		{
 			end := i
-			i = o.SetSettings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetSettings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 258)
+		i = wire.PutVarint(b, i, 258)
 	case *Command_Drain:
 		{
 			end := i
-			i = o.Drain.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Drain.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 482)
+		i = wire.PutVarint(b, i, 482)
 	case *Command_RestoreNode:
 		{
 			end := i
-			i = o.RestoreNode.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RestoreNode.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 490)
+		i = wire.PutVarint(b, i, 490)
 	case *Command_CreateNetwork:
 		{
 			end := i
-			i = o.CreateNetwork.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CreateNetwork.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	case *Command_DeleteNetwork:
 		{
 			end := i
-			i = o.DeleteNetwork.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteNetwork.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 650)
+		i = wire.PutVarint(b, i, 650)
 	case *Command_AllowHostPorts:
 		{
 			end := i
-			i = o.AllowHostPorts.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.AllowHostPorts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 658)
+		i = wire.PutVarint(b, i, 658)
 	case *Command_AddFloatingAddress:
 		{
 			end := i
-			i = o.AddFloatingAddress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.AddFloatingAddress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 666)
+		i = wire.PutVarint(b, i, 666)
 	case *Command_DeleteFloatingAddress:
 		{
 			end := i
-			i = o.DeleteFloatingAddress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteFloatingAddress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 674)
+		i = wire.PutVarint(b, i, 674)
 	case *Command_CreateSnapshot:
 		{
 			end := i
-			i = o.CreateSnapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CreateSnapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1122)
+		i = wire.PutVarint(b, i, 1122)
 	case *Command_DeleteSnapshot:
 		{
 			end := i
-			i = o.DeleteSnapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteSnapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1130)
+		i = wire.PutVarint(b, i, 1130)
 	case *Command_RestoreSnapshot:
 		{
 			end := i
-			i = o.RestoreSnapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RestoreSnapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1138)
+		i = wire.PutVarint(b, i, 1138)
 	case *Command_CloneSnapshot:
 		{
 			end := i
-			i = o.CloneSnapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CloneSnapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1146)
+		i = wire.PutVarint(b, i, 1146)
 	case *Command_AddSnapshot:
 		{
 			end := i
-			i = o.AddSnapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.AddSnapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1154)
+		i = wire.PutVarint(b, i, 1154)
 	case *Command_SnapshotAdded:
 		{
 			end := i
-			i = o.SnapshotAdded.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SnapshotAdded.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1162)
+		i = wire.PutVarint(b, i, 1162)
 	case *Command_Restore:
 		{
 			end := i
-			i = o.Restore.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Restore.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 266)
+		i = wire.PutVarint(b, i, 266)
 	case *Command_Settle:
 		{
 			end := i
-			i = o.Settle.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Settle.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 274)
+		i = wire.PutVarint(b, i, 274)
 	case *Command_Readmit:
 		{
 			end := i
-			i = o.Readmit.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Readmit.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 282)
+		i = wire.PutVarint(b, i, 282)
 	case *Command_ConfirmOff:
 		{
 			end := i
-			i = o.ConfirmOff.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.ConfirmOff.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 290)
+		i = wire.PutVarint(b, i, 290)
 	case *Command_ConfirmOldOff:
 		{
 			end := i
-			i = o.ConfirmOldOff.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.ConfirmOldOff.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 298)
+		i = wire.PutVarint(b, i, 298)
 	case *Command_MigrateVm:
 		{
 			end := i
-			i = o.MigrateVm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.MigrateVm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 802)
+		i = wire.PutVarint(b, i, 802)
 	case *Command_CancelMigration:
 		{
 			end := i
-			i = o.CancelMigration.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CancelMigration.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 810)
+		i = wire.PutVarint(b, i, 810)
 	case *Command_Switch:
 		{
 			end := i
-			i = o.Switch.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Switch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 818)
+		i = wire.PutVarint(b, i, 818)
 	case *Command_CreateVolume:
 		{
 			end := i
-			i = o.CreateVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CreateVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 962)
+		i = wire.PutVarint(b, i, 962)
 	case *Command_GrowVolume:
 		{
 			end := i
-			i = o.GrowVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.GrowVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 970)
+		i = wire.PutVarint(b, i, 970)
 	case *Command_DeleteVolume:
 		{
 			end := i
-			i = o.DeleteVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 978)
+		i = wire.PutVarint(b, i, 978)
 	case *Command_SetCopies:
 		{
 			end := i
-			i = o.SetCopies.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetCopies.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3042)
+		i = wire.PutVarint(b, i, 3042)
 	case *Command_RecoverVolume:
 		{
 			end := i
-			i = o.RecoverVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RecoverVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3050)
+		i = wire.PutVarint(b, i, 3050)
 	case *Command_RepairCopies:
 		{
 			end := i
-			i = o.RepairCopies.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RepairCopies.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3058)
+		i = wire.PutVarint(b, i, 3058)
 	case *Command_VerifyVolume:
 		{
 			end := i
-			i = o.VerifyVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.VerifyVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3066)
+		i = wire.PutVarint(b, i, 3066)
 	case *Command_RepairVolume:
 		{
 			end := i
-			i = o.RepairVolume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.RepairVolume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3074)
+		i = wire.PutVarint(b, i, 3074)
 	case *Command_CreateToken:
 		{
 			end := i
-			i = o.CreateToken.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.CreateToken.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3210)
+		i = wire.PutVarint(b, i, 3210)
 	case *Command_DeleteToken:
 		{
 			end := i
-			i = o.DeleteToken.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteToken.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3218)
+		i = wire.PutVarint(b, i, 3218)
 	case *Command_Login:
 		{
 			end := i
-			i = o.Login.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Login.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3226)
+		i = wire.PutVarint(b, i, 3226)
 	case *Command_SetRole:
 		{
 			end := i
-			i = o.SetRole.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetRole.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3234)
+		i = wire.PutVarint(b, i, 3234)
 	case *Command_DeleteUser:
 		{
 			end := i
-			i = o.DeleteUser.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteUser.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3242)
+		i = wire.PutVarint(b, i, 3242)
 	case *Command_SetAuthority:
 		{
 			end := i
-			i = o.SetAuthority.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetAuthority.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3250)
+		i = wire.PutVarint(b, i, 3250)
 	case *Command_SetAddress:
 		{
 			end := i
-			i = o.SetAddress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetAddress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3258)
+		i = wire.PutVarint(b, i, 3258)
 	case *Command_SetVote:
 		{
 			end := i
-			i = o.SetVote.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetVote.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3522)
+		i = wire.PutVarint(b, i, 3522)
 	case *Command_Absence:
 		{
 			end := i
-			i = o.Absence.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Absence.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3530)
+		i = wire.PutVarint(b, i, 3530)
 	case *Command_Found:
 		{
 			end := i
-			i = o.Found.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Found.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	case *Command_SetHostKey:
 		{
 			end := i
-			i = o.SetHostKey.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetHostKey.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2402)
+		i = wire.PutVarint(b, i, 2402)
 	case *Command_PutSecret:
 		{
 			end := i
-			i = o.PutSecret.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.PutSecret.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 5522)
+		i = wire.PutVarint(b, i, 5522)
 	case *Command_ResealSecret:
 		{
 			end := i
-			i = o.ResealSecret.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.ResealSecret.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 5530)
+		i = wire.PutVarint(b, i, 5530)
 	case *Command_DeleteSecret:
 		{
 			end := i
-			i = o.DeleteSecret.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteSecret.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 5538)
+		i = wire.PutVarint(b, i, 5538)
 	case *Command_TagOnly:
 		{
 			end := i
-			i = o.TagOnly.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.TagOnly.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	case *Command_AddContainer:
 		{
 			end := i
-			i = o.AddContainer.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.AddContainer.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2002)
+		i = wire.PutVarint(b, i, 2002)
 	case *Command_DeleteImage:
 		{
 			end := i
-			i = o.DeleteImage.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.DeleteImage.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2010)
+		i = wire.PutVarint(b, i, 2010)
 	case *Command_SetKernel:
 		{
 			end := i
-			i = o.SetKernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.SetKernel.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2018)
+		i = wire.PutVarint(b, i, 2018)
 	}
 	if x.Credential != nil {
 		{
 			end := i
-			i = x.Credential.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Credential.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3202)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	if x.IfSession != 0 {
-		i = putVarint(b, i, uint64(x.IfSession))
-		i = putVarint(b, i, 1872)
+		i = wire.PutVarint(b, i, uint64(x.IfSession))
+		i = wire.PutVarint(b, i, 1872)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1866)
+		i = wire.PutVarint(b, i, 1866)
 	}
 	if x.IfRevision != 0 {
-		i = putVarint(b, i, uint64(x.IfRevision))
-		i = putVarint(b, i, 1856)
+		i = wire.PutVarint(b, i, uint64(x.IfRevision))
+		i = wire.PutVarint(b, i, 1856)
 	}
 	if len(x.IfUid) > 0 {
-		i = putString(b, i, x.IfUid)
-		i = putVarint(b, i, 1850)
+		i = wire.PutString(b, i, x.IfUid)
+		i = wire.PutVarint(b, i, 1850)
 	}
 	if x.Session != 0 {
-		i = putVarint(b, i, uint64(x.Session))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Session))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.PayloadHash) > 0 {
-		i = putBytes(b, i, x.PayloadHash)
-		i = putVarint(b, i, uint64(len(x.PayloadHash)))
-		i = putVarint(b, i, 42)
+		i = wire.PutBytes(b, i, x.PayloadHash)
+		i = wire.PutVarint(b, i, uint64(len(x.PayloadHash)))
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Principal) > 0 {
-		i = putString(b, i, x.Principal)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Principal)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.RequestId) > 0 {
-		i = putString(b, i, x.RequestId)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.RequestId)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.WallTime != 0 {
-		i = putVarint(b, i, uint64(x.WallTime))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.WallTime))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Command) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Command) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		case 16:
-			x.WallTime = int64(r.varint())
+			x.WallTime = int64(r.Varint())
 		case 26:
-			x.RequestId = r.string()
+			x.RequestId = r.Text()
 		case 34:
-			x.Principal = r.string()
+			x.Principal = r.Text()
 		case 42:
-			x.PayloadHash = r.bytes()
+			x.PayloadHash = r.Bytes()
 		case 48:
-			x.Session = uint64(r.varint())
+			x.Session = uint64(r.Varint())
 		case 1850:
-			x.IfUid = r.string()
+			x.IfUid = r.Text()
 		case 1856:
-			x.IfRevision = uint64(r.varint())
+			x.IfRevision = uint64(r.Varint())
 		case 1872:
-			x.IfSession = uint64(r.varint())
+			x.IfSession = uint64(r.Varint())
 		case 1866:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(TagChange), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(TagChange), r.Nested())
 		case 3202:
-			r.require(x.Credential == nil)
-			x.Credential = readInto(new(Credential), r.nested())
+			r.Require(x.Credential == nil)
+			x.Credential = wire.ReadInto(new(Credential), r.Nested())
 		case 82:
-			r.require(x.Op == nil)
-			x.Op = &Command_Init{readInto(new(InitOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Init{wire.ReadInto(new(InitOp), r.Nested())}
 		case 90:
-			r.require(x.Op == nil)
-			x.Op = &Command_CreateVm{readInto(new(CreateVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CreateVm{wire.ReadInto(new(CreateVMOp), r.Nested())}
 		case 98:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteVm{readInto(new(DeleteVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteVm{wire.ReadInto(new(DeleteVMOp), r.Nested())}
 		case 106:
-			r.require(x.Op == nil)
-			x.Op = &Command_Power{readInto(new(PowerOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Power{wire.ReadInto(new(PowerOp), r.Nested())}
 		case 114:
-			r.require(x.Op == nil)
-			x.Op = &Command_Cordon{readInto(new(CordonOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Cordon{wire.ReadInto(new(CordonOp), r.Nested())}
 		case 122:
-			r.require(x.Op == nil)
-			x.Op = &Command_AddNode{readInto(new(AddNodeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_AddNode{wire.ReadInto(new(AddNodeOp), r.Nested())}
 		case 130:
-			r.require(x.Op == nil)
-			x.Op = &Command_RemoveNode{readInto(new(RemoveNodeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RemoveNode{wire.ReadInto(new(RemoveNodeOp), r.Nested())}
 		case 138:
-			r.require(x.Op == nil)
-			x.Op = &Command_HostBoot{readInto(new(HostBootOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_HostBoot{wire.ReadInto(new(HostBootOp), r.Nested())}
 		case 146:
-			r.require(x.Op == nil)
-			x.Op = &Command_HostReport{readInto(new(HostReportOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_HostReport{wire.ReadInto(new(HostReportOp), r.Nested())}
 		case 154:
-			r.require(x.Op == nil)
-			x.Op = &Command_Suspect{readInto(new(SuspectOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Suspect{wire.ReadInto(new(SuspectOp), r.Nested())}
 		case 162:
-			r.require(x.Op == nil)
-			x.Op = &Command_Fence{readInto(new(FenceOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Fence{wire.ReadInto(new(FenceOp), r.Nested())}
 		case 170:
-			r.require(x.Op == nil)
-			x.Op = &Command_Announce{readInto(new(AnnounceOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Announce{wire.ReadInto(new(AnnounceOp), r.Nested())}
 		case 178:
-			r.require(x.Op == nil)
-			x.Op = &Command_Tag{readInto(new(TagOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Tag{wire.ReadInto(new(TagOp), r.Nested())}
 		case 186:
-			r.require(x.Op == nil)
-			x.Op = &Command_Collect{readInto(new(CollectOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Collect{wire.ReadInto(new(CollectOp), r.Nested())}
 		case 194:
-			r.require(x.Op == nil)
-			x.Op = &Command_Place{readInto(new(PlaceOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Place{wire.ReadInto(new(PlaceOp), r.Nested())}
 		case 202:
-			r.require(x.Op == nil)
-			x.Op = &Command_UpdateVm{readInto(new(UpdateVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_UpdateVm{wire.ReadInto(new(UpdateVMOp), r.Nested())}
 		case 210:
-			r.require(x.Op == nil)
-			x.Op = &Command_RollbackVm{readInto(new(RollbackVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RollbackVm{wire.ReadInto(new(RollbackVMOp), r.Nested())}
 		case 218:
-			r.require(x.Op == nil)
-			x.Op = &Command_BuildVm{readInto(new(BuildVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_BuildVm{wire.ReadInto(new(BuildVMOp), r.Nested())}
 		case 226:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetPins{readInto(new(SetPinsOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetPins{wire.ReadInto(new(SetPinsOp), r.Nested())}
 		case 234:
-			r.require(x.Op == nil)
-			x.Op = &Command_Clone{readInto(new(CloneOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Clone{wire.ReadInto(new(CloneOp), r.Nested())}
 		case 242:
-			r.require(x.Op == nil)
-			x.Op = &Command_Pause{readInto(new(PauseOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Pause{wire.ReadInto(new(PauseOp), r.Nested())}
 		case 250:
-			r.require(x.Op == nil)
-			x.Op = &Command_Level{readInto(new(LevelOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Level{wire.ReadInto(new(LevelOp), r.Nested())}
 		case 1282:
-			r.require(x.Op == nil)
-			x.Op = &Command_SessionOp{readInto(new(SessionOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SessionOp{wire.ReadInto(new(SessionOp), r.Nested())}
 		case 258:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetSettings{readInto(new(SetSettingsOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetSettings{wire.ReadInto(new(SetSettingsOp), r.Nested())}
 		case 482:
-			r.require(x.Op == nil)
-			x.Op = &Command_Drain{readInto(new(DrainOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Drain{wire.ReadInto(new(DrainOp), r.Nested())}
 		case 490:
-			r.require(x.Op == nil)
-			x.Op = &Command_RestoreNode{readInto(new(RestoreNodeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RestoreNode{wire.ReadInto(new(RestoreNodeOp), r.Nested())}
 		case 642:
-			r.require(x.Op == nil)
-			x.Op = &Command_CreateNetwork{readInto(new(CreateNetworkOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CreateNetwork{wire.ReadInto(new(CreateNetworkOp), r.Nested())}
 		case 650:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteNetwork{readInto(new(DeleteNetworkOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteNetwork{wire.ReadInto(new(DeleteNetworkOp), r.Nested())}
 		case 658:
-			r.require(x.Op == nil)
-			x.Op = &Command_AllowHostPorts{readInto(new(AllowHostPortsOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_AllowHostPorts{wire.ReadInto(new(AllowHostPortsOp), r.Nested())}
 		case 666:
-			r.require(x.Op == nil)
-			x.Op = &Command_AddFloatingAddress{readInto(new(AddFloatingAddressOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_AddFloatingAddress{wire.ReadInto(new(AddFloatingAddressOp), r.Nested())}
 		case 674:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteFloatingAddress{readInto(new(DeleteFloatingAddressOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteFloatingAddress{wire.ReadInto(new(DeleteFloatingAddressOp), r.Nested())}
 		case 1122:
-			r.require(x.Op == nil)
-			x.Op = &Command_CreateSnapshot{readInto(new(CreateSnapshotOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CreateSnapshot{wire.ReadInto(new(CreateSnapshotOp), r.Nested())}
 		case 1130:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteSnapshot{readInto(new(DeleteSnapshotOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteSnapshot{wire.ReadInto(new(DeleteSnapshotOp), r.Nested())}
 		case 1138:
-			r.require(x.Op == nil)
-			x.Op = &Command_RestoreSnapshot{readInto(new(RestoreSnapshotOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RestoreSnapshot{wire.ReadInto(new(RestoreSnapshotOp), r.Nested())}
 		case 1146:
-			r.require(x.Op == nil)
-			x.Op = &Command_CloneSnapshot{readInto(new(CloneSnapshotOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CloneSnapshot{wire.ReadInto(new(CloneSnapshotOp), r.Nested())}
 		case 1154:
-			r.require(x.Op == nil)
-			x.Op = &Command_AddSnapshot{readInto(new(AddSnapshotOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_AddSnapshot{wire.ReadInto(new(AddSnapshotOp), r.Nested())}
 		case 1162:
-			r.require(x.Op == nil)
-			x.Op = &Command_SnapshotAdded{readInto(new(SnapshotAddedOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SnapshotAdded{wire.ReadInto(new(SnapshotAddedOp), r.Nested())}
 		case 266:
-			r.require(x.Op == nil)
-			x.Op = &Command_Restore{readInto(new(RestoreOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Restore{wire.ReadInto(new(RestoreOp), r.Nested())}
 		case 274:
-			r.require(x.Op == nil)
-			x.Op = &Command_Settle{readInto(new(SettleOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Settle{wire.ReadInto(new(SettleOp), r.Nested())}
 		case 282:
-			r.require(x.Op == nil)
-			x.Op = &Command_Readmit{readInto(new(ReadmitOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Readmit{wire.ReadInto(new(ReadmitOp), r.Nested())}
 		case 290:
-			r.require(x.Op == nil)
-			x.Op = &Command_ConfirmOff{readInto(new(ConfirmOffOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_ConfirmOff{wire.ReadInto(new(ConfirmOffOp), r.Nested())}
 		case 298:
-			r.require(x.Op == nil)
-			x.Op = &Command_ConfirmOldOff{readInto(new(ConfirmOldOffOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_ConfirmOldOff{wire.ReadInto(new(ConfirmOldOffOp), r.Nested())}
 		case 802:
-			r.require(x.Op == nil)
-			x.Op = &Command_MigrateVm{readInto(new(MigrateVMOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_MigrateVm{wire.ReadInto(new(MigrateVMOp), r.Nested())}
 		case 810:
-			r.require(x.Op == nil)
-			x.Op = &Command_CancelMigration{readInto(new(CancelMigrationOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CancelMigration{wire.ReadInto(new(CancelMigrationOp), r.Nested())}
 		case 818:
-			r.require(x.Op == nil)
-			x.Op = &Command_Switch{readInto(new(SwitchOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Switch{wire.ReadInto(new(SwitchOp), r.Nested())}
 		case 962:
-			r.require(x.Op == nil)
-			x.Op = &Command_CreateVolume{readInto(new(CreateVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CreateVolume{wire.ReadInto(new(CreateVolumeOp), r.Nested())}
 		case 970:
-			r.require(x.Op == nil)
-			x.Op = &Command_GrowVolume{readInto(new(GrowVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_GrowVolume{wire.ReadInto(new(GrowVolumeOp), r.Nested())}
 		case 978:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteVolume{readInto(new(DeleteVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteVolume{wire.ReadInto(new(DeleteVolumeOp), r.Nested())}
 		case 3042:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetCopies{readInto(new(SetCopiesOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetCopies{wire.ReadInto(new(SetCopiesOp), r.Nested())}
 		case 3050:
-			r.require(x.Op == nil)
-			x.Op = &Command_RecoverVolume{readInto(new(RecoverVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RecoverVolume{wire.ReadInto(new(RecoverVolumeOp), r.Nested())}
 		case 3058:
-			r.require(x.Op == nil)
-			x.Op = &Command_RepairCopies{readInto(new(RepairCopiesOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RepairCopies{wire.ReadInto(new(RepairCopiesOp), r.Nested())}
 		case 3066:
-			r.require(x.Op == nil)
-			x.Op = &Command_VerifyVolume{readInto(new(VerifyVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_VerifyVolume{wire.ReadInto(new(VerifyVolumeOp), r.Nested())}
 		case 3074:
-			r.require(x.Op == nil)
-			x.Op = &Command_RepairVolume{readInto(new(RepairVolumeOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_RepairVolume{wire.ReadInto(new(RepairVolumeOp), r.Nested())}
 		case 3210:
-			r.require(x.Op == nil)
-			x.Op = &Command_CreateToken{readInto(new(CreateTokenOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_CreateToken{wire.ReadInto(new(CreateTokenOp), r.Nested())}
 		case 3218:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteToken{readInto(new(DeleteTokenOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteToken{wire.ReadInto(new(DeleteTokenOp), r.Nested())}
 		case 3226:
-			r.require(x.Op == nil)
-			x.Op = &Command_Login{readInto(new(LoginOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Login{wire.ReadInto(new(LoginOp), r.Nested())}
 		case 3234:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetRole{readInto(new(SetRoleOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetRole{wire.ReadInto(new(SetRoleOp), r.Nested())}
 		case 3242:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteUser{readInto(new(DeleteUserOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteUser{wire.ReadInto(new(DeleteUserOp), r.Nested())}
 		case 3250:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetAuthority{readInto(new(SetAuthorityOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetAuthority{wire.ReadInto(new(SetAuthorityOp), r.Nested())}
 		case 3258:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetAddress{readInto(new(SetAddressOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetAddress{wire.ReadInto(new(SetAddressOp), r.Nested())}
 		case 3522:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetVote{readInto(new(SetVoteOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetVote{wire.ReadInto(new(SetVoteOp), r.Nested())}
 		case 3530:
-			r.require(x.Op == nil)
-			x.Op = &Command_Absence{readInto(new(AbsenceOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Absence{wire.ReadInto(new(AbsenceOp), r.Nested())}
 		case 1602:
-			r.require(x.Op == nil)
-			x.Op = &Command_Found{readInto(new(FoundOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_Found{wire.ReadInto(new(FoundOp), r.Nested())}
 		case 2402:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetHostKey{readInto(new(SetHostKeyOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetHostKey{wire.ReadInto(new(SetHostKeyOp), r.Nested())}
 		case 5522:
-			r.require(x.Op == nil)
-			x.Op = &Command_PutSecret{readInto(new(PutSecretOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_PutSecret{wire.ReadInto(new(PutSecretOp), r.Nested())}
 		case 5530:
-			r.require(x.Op == nil)
-			x.Op = &Command_ResealSecret{readInto(new(ResealSecretOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_ResealSecret{wire.ReadInto(new(ResealSecretOp), r.Nested())}
 		case 5538:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteSecret{readInto(new(DeleteSecretOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteSecret{wire.ReadInto(new(DeleteSecretOp), r.Nested())}
 		case 1842:
-			r.require(x.Op == nil)
-			x.Op = &Command_TagOnly{readInto(new(TagOnlyOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_TagOnly{wire.ReadInto(new(TagOnlyOp), r.Nested())}
 		case 2002:
-			r.require(x.Op == nil)
-			x.Op = &Command_AddContainer{readInto(new(AddContainerOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_AddContainer{wire.ReadInto(new(AddContainerOp), r.Nested())}
 		case 2010:
-			r.require(x.Op == nil)
-			x.Op = &Command_DeleteImage{readInto(new(DeleteImageOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_DeleteImage{wire.ReadInto(new(DeleteImageOp), r.Nested())}
 		case 2018:
-			r.require(x.Op == nil)
-			x.Op = &Command_SetKernel{readInto(new(SetKernelOp), r.nested())}
+			r.Require(x.Op == nil)
+			x.Op = &Command_SetKernel{wire.ReadInto(new(SetKernelOp), r.Nested())}
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Command) shallow() *Command {
+func (x *Command) ShallowCopy() *Command {
 	if x == nil {
 		return nil
 	}
@@ -1017,451 +1019,451 @@ func (x *Command) shallow() *Command {
 		IfSession:     x.IfSession,
 		Credential:    x.Credential,
 		Op:            x.Op,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Command) clone() *Command {
-	if x = x.shallow(); x == nil {
+func (x *Command) DeepCopy() *Command {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.PayloadHash = cloneList(x.PayloadHash)
-	x.Tags = x.Tags.clone()
-	x.Credential = x.Credential.clone()
+	x.PayloadHash = wire.CloneList(x.PayloadHash)
+	x.Tags = x.Tags.DeepCopy()
+	x.Credential = x.Credential.DeepCopy()
 	switch o := x.Op.(type) {
 	case *Command_Init:
-		x.Op = &Command_Init{o.Init.clone()}
+		x.Op = &Command_Init{o.Init.DeepCopy()}
 	case *Command_CreateVm:
-		x.Op = &Command_CreateVm{o.CreateVm.clone()}
+		x.Op = &Command_CreateVm{o.CreateVm.DeepCopy()}
 	case *Command_DeleteVm:
-		x.Op = &Command_DeleteVm{o.DeleteVm.clone()}
+		x.Op = &Command_DeleteVm{o.DeleteVm.DeepCopy()}
 	case *Command_Power:
-		x.Op = &Command_Power{o.Power.clone()}
+		x.Op = &Command_Power{o.Power.DeepCopy()}
 	case *Command_Cordon:
-		x.Op = &Command_Cordon{o.Cordon.clone()}
+		x.Op = &Command_Cordon{o.Cordon.DeepCopy()}
 	case *Command_AddNode:
-		x.Op = &Command_AddNode{o.AddNode.clone()}
+		x.Op = &Command_AddNode{o.AddNode.DeepCopy()}
 	case *Command_RemoveNode:
-		x.Op = &Command_RemoveNode{o.RemoveNode.clone()}
+		x.Op = &Command_RemoveNode{o.RemoveNode.DeepCopy()}
 	case *Command_HostBoot:
-		x.Op = &Command_HostBoot{o.HostBoot.clone()}
+		x.Op = &Command_HostBoot{o.HostBoot.DeepCopy()}
 	case *Command_HostReport:
-		x.Op = &Command_HostReport{o.HostReport.clone()}
+		x.Op = &Command_HostReport{o.HostReport.DeepCopy()}
 	case *Command_Suspect:
-		x.Op = &Command_Suspect{o.Suspect.clone()}
+		x.Op = &Command_Suspect{o.Suspect.DeepCopy()}
 	case *Command_Fence:
-		x.Op = &Command_Fence{o.Fence.clone()}
+		x.Op = &Command_Fence{o.Fence.DeepCopy()}
 	case *Command_Announce:
-		x.Op = &Command_Announce{o.Announce.clone()}
+		x.Op = &Command_Announce{o.Announce.DeepCopy()}
 	case *Command_Tag:
-		x.Op = &Command_Tag{o.Tag.clone()}
+		x.Op = &Command_Tag{o.Tag.DeepCopy()}
 	case *Command_Collect:
-		x.Op = &Command_Collect{o.Collect.clone()}
+		x.Op = &Command_Collect{o.Collect.DeepCopy()}
 	case *Command_Place:
-		x.Op = &Command_Place{o.Place.clone()}
+		x.Op = &Command_Place{o.Place.DeepCopy()}
 	case *Command_UpdateVm:
-		x.Op = &Command_UpdateVm{o.UpdateVm.clone()}
+		x.Op = &Command_UpdateVm{o.UpdateVm.DeepCopy()}
 	case *Command_RollbackVm:
-		x.Op = &Command_RollbackVm{o.RollbackVm.clone()}
+		x.Op = &Command_RollbackVm{o.RollbackVm.DeepCopy()}
 	case *Command_BuildVm:
-		x.Op = &Command_BuildVm{o.BuildVm.clone()}
+		x.Op = &Command_BuildVm{o.BuildVm.DeepCopy()}
 	case *Command_SetPins:
-		x.Op = &Command_SetPins{o.SetPins.clone()}
+		x.Op = &Command_SetPins{o.SetPins.DeepCopy()}
 	case *Command_Clone:
-		x.Op = &Command_Clone{o.Clone.clone()}
+		x.Op = &Command_Clone{o.Clone.DeepCopy()}
 	case *Command_Pause:
-		x.Op = &Command_Pause{o.Pause.clone()}
+		x.Op = &Command_Pause{o.Pause.DeepCopy()}
 	case *Command_Level:
-		x.Op = &Command_Level{o.Level.clone()}
+		x.Op = &Command_Level{o.Level.DeepCopy()}
 	case *Command_SessionOp:
-		x.Op = &Command_SessionOp{o.SessionOp.clone()}
+		x.Op = &Command_SessionOp{o.SessionOp.DeepCopy()}
 	case *Command_SetSettings:
-		x.Op = &Command_SetSettings{o.SetSettings.clone()}
+		x.Op = &Command_SetSettings{o.SetSettings.DeepCopy()}
 	case *Command_Drain:
-		x.Op = &Command_Drain{o.Drain.clone()}
+		x.Op = &Command_Drain{o.Drain.DeepCopy()}
 	case *Command_RestoreNode:
-		x.Op = &Command_RestoreNode{o.RestoreNode.clone()}
+		x.Op = &Command_RestoreNode{o.RestoreNode.DeepCopy()}
 	case *Command_CreateNetwork:
-		x.Op = &Command_CreateNetwork{o.CreateNetwork.clone()}
+		x.Op = &Command_CreateNetwork{o.CreateNetwork.DeepCopy()}
 	case *Command_DeleteNetwork:
-		x.Op = &Command_DeleteNetwork{o.DeleteNetwork.clone()}
+		x.Op = &Command_DeleteNetwork{o.DeleteNetwork.DeepCopy()}
 	case *Command_AllowHostPorts:
-		x.Op = &Command_AllowHostPorts{o.AllowHostPorts.clone()}
+		x.Op = &Command_AllowHostPorts{o.AllowHostPorts.DeepCopy()}
 	case *Command_AddFloatingAddress:
-		x.Op = &Command_AddFloatingAddress{o.AddFloatingAddress.clone()}
+		x.Op = &Command_AddFloatingAddress{o.AddFloatingAddress.DeepCopy()}
 	case *Command_DeleteFloatingAddress:
-		x.Op = &Command_DeleteFloatingAddress{o.DeleteFloatingAddress.clone()}
+		x.Op = &Command_DeleteFloatingAddress{o.DeleteFloatingAddress.DeepCopy()}
 	case *Command_CreateSnapshot:
-		x.Op = &Command_CreateSnapshot{o.CreateSnapshot.clone()}
+		x.Op = &Command_CreateSnapshot{o.CreateSnapshot.DeepCopy()}
 	case *Command_DeleteSnapshot:
-		x.Op = &Command_DeleteSnapshot{o.DeleteSnapshot.clone()}
+		x.Op = &Command_DeleteSnapshot{o.DeleteSnapshot.DeepCopy()}
 	case *Command_RestoreSnapshot:
-		x.Op = &Command_RestoreSnapshot{o.RestoreSnapshot.clone()}
+		x.Op = &Command_RestoreSnapshot{o.RestoreSnapshot.DeepCopy()}
 	case *Command_CloneSnapshot:
-		x.Op = &Command_CloneSnapshot{o.CloneSnapshot.clone()}
+		x.Op = &Command_CloneSnapshot{o.CloneSnapshot.DeepCopy()}
 	case *Command_AddSnapshot:
-		x.Op = &Command_AddSnapshot{o.AddSnapshot.clone()}
+		x.Op = &Command_AddSnapshot{o.AddSnapshot.DeepCopy()}
 	case *Command_SnapshotAdded:
-		x.Op = &Command_SnapshotAdded{o.SnapshotAdded.clone()}
+		x.Op = &Command_SnapshotAdded{o.SnapshotAdded.DeepCopy()}
 	case *Command_Restore:
-		x.Op = &Command_Restore{o.Restore.clone()}
+		x.Op = &Command_Restore{o.Restore.DeepCopy()}
 	case *Command_Settle:
-		x.Op = &Command_Settle{o.Settle.clone()}
+		x.Op = &Command_Settle{o.Settle.DeepCopy()}
 	case *Command_Readmit:
-		x.Op = &Command_Readmit{o.Readmit.clone()}
+		x.Op = &Command_Readmit{o.Readmit.DeepCopy()}
 	case *Command_ConfirmOff:
-		x.Op = &Command_ConfirmOff{o.ConfirmOff.clone()}
+		x.Op = &Command_ConfirmOff{o.ConfirmOff.DeepCopy()}
 	case *Command_ConfirmOldOff:
-		x.Op = &Command_ConfirmOldOff{o.ConfirmOldOff.clone()}
+		x.Op = &Command_ConfirmOldOff{o.ConfirmOldOff.DeepCopy()}
 	case *Command_MigrateVm:
-		x.Op = &Command_MigrateVm{o.MigrateVm.clone()}
+		x.Op = &Command_MigrateVm{o.MigrateVm.DeepCopy()}
 	case *Command_CancelMigration:
-		x.Op = &Command_CancelMigration{o.CancelMigration.clone()}
+		x.Op = &Command_CancelMigration{o.CancelMigration.DeepCopy()}
 	case *Command_Switch:
-		x.Op = &Command_Switch{o.Switch.clone()}
+		x.Op = &Command_Switch{o.Switch.DeepCopy()}
 	case *Command_CreateVolume:
-		x.Op = &Command_CreateVolume{o.CreateVolume.clone()}
+		x.Op = &Command_CreateVolume{o.CreateVolume.DeepCopy()}
 	case *Command_GrowVolume:
-		x.Op = &Command_GrowVolume{o.GrowVolume.clone()}
+		x.Op = &Command_GrowVolume{o.GrowVolume.DeepCopy()}
 	case *Command_DeleteVolume:
-		x.Op = &Command_DeleteVolume{o.DeleteVolume.clone()}
+		x.Op = &Command_DeleteVolume{o.DeleteVolume.DeepCopy()}
 	case *Command_SetCopies:
-		x.Op = &Command_SetCopies{o.SetCopies.clone()}
+		x.Op = &Command_SetCopies{o.SetCopies.DeepCopy()}
 	case *Command_RecoverVolume:
-		x.Op = &Command_RecoverVolume{o.RecoverVolume.clone()}
+		x.Op = &Command_RecoverVolume{o.RecoverVolume.DeepCopy()}
 	case *Command_RepairCopies:
-		x.Op = &Command_RepairCopies{o.RepairCopies.clone()}
+		x.Op = &Command_RepairCopies{o.RepairCopies.DeepCopy()}
 	case *Command_VerifyVolume:
-		x.Op = &Command_VerifyVolume{o.VerifyVolume.clone()}
+		x.Op = &Command_VerifyVolume{o.VerifyVolume.DeepCopy()}
 	case *Command_RepairVolume:
-		x.Op = &Command_RepairVolume{o.RepairVolume.clone()}
+		x.Op = &Command_RepairVolume{o.RepairVolume.DeepCopy()}
 	case *Command_CreateToken:
-		x.Op = &Command_CreateToken{o.CreateToken.clone()}
+		x.Op = &Command_CreateToken{o.CreateToken.DeepCopy()}
 	case *Command_DeleteToken:
-		x.Op = &Command_DeleteToken{o.DeleteToken.clone()}
+		x.Op = &Command_DeleteToken{o.DeleteToken.DeepCopy()}
 	case *Command_Login:
-		x.Op = &Command_Login{o.Login.clone()}
+		x.Op = &Command_Login{o.Login.DeepCopy()}
 	case *Command_SetRole:
-		x.Op = &Command_SetRole{o.SetRole.clone()}
+		x.Op = &Command_SetRole{o.SetRole.DeepCopy()}
 	case *Command_DeleteUser:
-		x.Op = &Command_DeleteUser{o.DeleteUser.clone()}
+		x.Op = &Command_DeleteUser{o.DeleteUser.DeepCopy()}
 	case *Command_SetAuthority:
-		x.Op = &Command_SetAuthority{o.SetAuthority.clone()}
+		x.Op = &Command_SetAuthority{o.SetAuthority.DeepCopy()}
 	case *Command_SetAddress:
-		x.Op = &Command_SetAddress{o.SetAddress.clone()}
+		x.Op = &Command_SetAddress{o.SetAddress.DeepCopy()}
 	case *Command_SetVote:
-		x.Op = &Command_SetVote{o.SetVote.clone()}
+		x.Op = &Command_SetVote{o.SetVote.DeepCopy()}
 	case *Command_Absence:
-		x.Op = &Command_Absence{o.Absence.clone()}
+		x.Op = &Command_Absence{o.Absence.DeepCopy()}
 	case *Command_Found:
-		x.Op = &Command_Found{o.Found.clone()}
+		x.Op = &Command_Found{o.Found.DeepCopy()}
 	case *Command_SetHostKey:
-		x.Op = &Command_SetHostKey{o.SetHostKey.clone()}
+		x.Op = &Command_SetHostKey{o.SetHostKey.DeepCopy()}
 	case *Command_PutSecret:
-		x.Op = &Command_PutSecret{o.PutSecret.clone()}
+		x.Op = &Command_PutSecret{o.PutSecret.DeepCopy()}
 	case *Command_ResealSecret:
-		x.Op = &Command_ResealSecret{o.ResealSecret.clone()}
+		x.Op = &Command_ResealSecret{o.ResealSecret.DeepCopy()}
 	case *Command_DeleteSecret:
-		x.Op = &Command_DeleteSecret{o.DeleteSecret.clone()}
+		x.Op = &Command_DeleteSecret{o.DeleteSecret.DeepCopy()}
 	case *Command_TagOnly:
-		x.Op = &Command_TagOnly{o.TagOnly.clone()}
+		x.Op = &Command_TagOnly{o.TagOnly.DeepCopy()}
 	case *Command_AddContainer:
-		x.Op = &Command_AddContainer{o.AddContainer.clone()}
+		x.Op = &Command_AddContainer{o.AddContainer.DeepCopy()}
 	case *Command_DeleteImage:
-		x.Op = &Command_DeleteImage{o.DeleteImage.clone()}
+		x.Op = &Command_DeleteImage{o.DeleteImage.DeepCopy()}
 	case *Command_SetKernel:
-		x.Op = &Command_SetKernel{o.SetKernel.clone()}
+		x.Op = &Command_SetKernel{o.SetKernel.DeepCopy()}
 	}
 	return x
 }
 
-func (x *Command) equal(y *Command) bool {
+func (x *Command) EqualTo(y *Command) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	switch o := x.Op.(type) {
 	case *Command_Init:
-		if p, ok := y.Op.(*Command_Init); !ok || !(o.Init.equal(p.Init)) {
+		if p, ok := y.Op.(*Command_Init); !ok || !(o.Init.EqualTo(p.Init)) {
 			return false
 		}
 	case *Command_CreateVm:
-		if p, ok := y.Op.(*Command_CreateVm); !ok || !(o.CreateVm.equal(p.CreateVm)) {
+		if p, ok := y.Op.(*Command_CreateVm); !ok || !(o.CreateVm.EqualTo(p.CreateVm)) {
 			return false
 		}
 	case *Command_DeleteVm:
-		if p, ok := y.Op.(*Command_DeleteVm); !ok || !(o.DeleteVm.equal(p.DeleteVm)) {
+		if p, ok := y.Op.(*Command_DeleteVm); !ok || !(o.DeleteVm.EqualTo(p.DeleteVm)) {
 			return false
 		}
 	case *Command_Power:
-		if p, ok := y.Op.(*Command_Power); !ok || !(o.Power.equal(p.Power)) {
+		if p, ok := y.Op.(*Command_Power); !ok || !(o.Power.EqualTo(p.Power)) {
 			return false
 		}
 	case *Command_Cordon:
-		if p, ok := y.Op.(*Command_Cordon); !ok || !(o.Cordon.equal(p.Cordon)) {
+		if p, ok := y.Op.(*Command_Cordon); !ok || !(o.Cordon.EqualTo(p.Cordon)) {
 			return false
 		}
 	case *Command_AddNode:
-		if p, ok := y.Op.(*Command_AddNode); !ok || !(o.AddNode.equal(p.AddNode)) {
+		if p, ok := y.Op.(*Command_AddNode); !ok || !(o.AddNode.EqualTo(p.AddNode)) {
 			return false
 		}
 	case *Command_RemoveNode:
-		if p, ok := y.Op.(*Command_RemoveNode); !ok || !(o.RemoveNode.equal(p.RemoveNode)) {
+		if p, ok := y.Op.(*Command_RemoveNode); !ok || !(o.RemoveNode.EqualTo(p.RemoveNode)) {
 			return false
 		}
 	case *Command_HostBoot:
-		if p, ok := y.Op.(*Command_HostBoot); !ok || !(o.HostBoot.equal(p.HostBoot)) {
+		if p, ok := y.Op.(*Command_HostBoot); !ok || !(o.HostBoot.EqualTo(p.HostBoot)) {
 			return false
 		}
 	case *Command_HostReport:
-		if p, ok := y.Op.(*Command_HostReport); !ok || !(o.HostReport.equal(p.HostReport)) {
+		if p, ok := y.Op.(*Command_HostReport); !ok || !(o.HostReport.EqualTo(p.HostReport)) {
 			return false
 		}
 	case *Command_Suspect:
-		if p, ok := y.Op.(*Command_Suspect); !ok || !(o.Suspect.equal(p.Suspect)) {
+		if p, ok := y.Op.(*Command_Suspect); !ok || !(o.Suspect.EqualTo(p.Suspect)) {
 			return false
 		}
 	case *Command_Fence:
-		if p, ok := y.Op.(*Command_Fence); !ok || !(o.Fence.equal(p.Fence)) {
+		if p, ok := y.Op.(*Command_Fence); !ok || !(o.Fence.EqualTo(p.Fence)) {
 			return false
 		}
 	case *Command_Announce:
-		if p, ok := y.Op.(*Command_Announce); !ok || !(o.Announce.equal(p.Announce)) {
+		if p, ok := y.Op.(*Command_Announce); !ok || !(o.Announce.EqualTo(p.Announce)) {
 			return false
 		}
 	case *Command_Tag:
-		if p, ok := y.Op.(*Command_Tag); !ok || !(o.Tag.equal(p.Tag)) {
+		if p, ok := y.Op.(*Command_Tag); !ok || !(o.Tag.EqualTo(p.Tag)) {
 			return false
 		}
 	case *Command_Collect:
-		if p, ok := y.Op.(*Command_Collect); !ok || !(o.Collect.equal(p.Collect)) {
+		if p, ok := y.Op.(*Command_Collect); !ok || !(o.Collect.EqualTo(p.Collect)) {
 			return false
 		}
 	case *Command_Place:
-		if p, ok := y.Op.(*Command_Place); !ok || !(o.Place.equal(p.Place)) {
+		if p, ok := y.Op.(*Command_Place); !ok || !(o.Place.EqualTo(p.Place)) {
 			return false
 		}
 	case *Command_UpdateVm:
-		if p, ok := y.Op.(*Command_UpdateVm); !ok || !(o.UpdateVm.equal(p.UpdateVm)) {
+		if p, ok := y.Op.(*Command_UpdateVm); !ok || !(o.UpdateVm.EqualTo(p.UpdateVm)) {
 			return false
 		}
 	case *Command_RollbackVm:
-		if p, ok := y.Op.(*Command_RollbackVm); !ok || !(o.RollbackVm.equal(p.RollbackVm)) {
+		if p, ok := y.Op.(*Command_RollbackVm); !ok || !(o.RollbackVm.EqualTo(p.RollbackVm)) {
 			return false
 		}
 	case *Command_BuildVm:
-		if p, ok := y.Op.(*Command_BuildVm); !ok || !(o.BuildVm.equal(p.BuildVm)) {
+		if p, ok := y.Op.(*Command_BuildVm); !ok || !(o.BuildVm.EqualTo(p.BuildVm)) {
 			return false
 		}
 	case *Command_SetPins:
-		if p, ok := y.Op.(*Command_SetPins); !ok || !(o.SetPins.equal(p.SetPins)) {
+		if p, ok := y.Op.(*Command_SetPins); !ok || !(o.SetPins.EqualTo(p.SetPins)) {
 			return false
 		}
 	case *Command_Clone:
-		if p, ok := y.Op.(*Command_Clone); !ok || !(o.Clone.equal(p.Clone)) {
+		if p, ok := y.Op.(*Command_Clone); !ok || !(o.Clone.EqualTo(p.Clone)) {
 			return false
 		}
 	case *Command_Pause:
-		if p, ok := y.Op.(*Command_Pause); !ok || !(o.Pause.equal(p.Pause)) {
+		if p, ok := y.Op.(*Command_Pause); !ok || !(o.Pause.EqualTo(p.Pause)) {
 			return false
 		}
 	case *Command_Level:
-		if p, ok := y.Op.(*Command_Level); !ok || !(o.Level.equal(p.Level)) {
+		if p, ok := y.Op.(*Command_Level); !ok || !(o.Level.EqualTo(p.Level)) {
 			return false
 		}
 	case *Command_SessionOp:
-		if p, ok := y.Op.(*Command_SessionOp); !ok || !(o.SessionOp.equal(p.SessionOp)) {
+		if p, ok := y.Op.(*Command_SessionOp); !ok || !(o.SessionOp.EqualTo(p.SessionOp)) {
 			return false
 		}
 	case *Command_SetSettings:
-		if p, ok := y.Op.(*Command_SetSettings); !ok || !(o.SetSettings.equal(p.SetSettings)) {
+		if p, ok := y.Op.(*Command_SetSettings); !ok || !(o.SetSettings.EqualTo(p.SetSettings)) {
 			return false
 		}
 	case *Command_Drain:
-		if p, ok := y.Op.(*Command_Drain); !ok || !(o.Drain.equal(p.Drain)) {
+		if p, ok := y.Op.(*Command_Drain); !ok || !(o.Drain.EqualTo(p.Drain)) {
 			return false
 		}
 	case *Command_RestoreNode:
-		if p, ok := y.Op.(*Command_RestoreNode); !ok || !(o.RestoreNode.equal(p.RestoreNode)) {
+		if p, ok := y.Op.(*Command_RestoreNode); !ok || !(o.RestoreNode.EqualTo(p.RestoreNode)) {
 			return false
 		}
 	case *Command_CreateNetwork:
-		if p, ok := y.Op.(*Command_CreateNetwork); !ok || !(o.CreateNetwork.equal(p.CreateNetwork)) {
+		if p, ok := y.Op.(*Command_CreateNetwork); !ok || !(o.CreateNetwork.EqualTo(p.CreateNetwork)) {
 			return false
 		}
 	case *Command_DeleteNetwork:
-		if p, ok := y.Op.(*Command_DeleteNetwork); !ok || !(o.DeleteNetwork.equal(p.DeleteNetwork)) {
+		if p, ok := y.Op.(*Command_DeleteNetwork); !ok || !(o.DeleteNetwork.EqualTo(p.DeleteNetwork)) {
 			return false
 		}
 	case *Command_AllowHostPorts:
-		if p, ok := y.Op.(*Command_AllowHostPorts); !ok || !(o.AllowHostPorts.equal(p.AllowHostPorts)) {
+		if p, ok := y.Op.(*Command_AllowHostPorts); !ok || !(o.AllowHostPorts.EqualTo(p.AllowHostPorts)) {
 			return false
 		}
 	case *Command_AddFloatingAddress:
-		if p, ok := y.Op.(*Command_AddFloatingAddress); !ok || !(o.AddFloatingAddress.equal(p.AddFloatingAddress)) {
+		if p, ok := y.Op.(*Command_AddFloatingAddress); !ok || !(o.AddFloatingAddress.EqualTo(p.AddFloatingAddress)) {
 			return false
 		}
 	case *Command_DeleteFloatingAddress:
-		if p, ok := y.Op.(*Command_DeleteFloatingAddress); !ok || !(o.DeleteFloatingAddress.equal(p.DeleteFloatingAddress)) {
+		if p, ok := y.Op.(*Command_DeleteFloatingAddress); !ok || !(o.DeleteFloatingAddress.EqualTo(p.DeleteFloatingAddress)) {
 			return false
 		}
 	case *Command_CreateSnapshot:
-		if p, ok := y.Op.(*Command_CreateSnapshot); !ok || !(o.CreateSnapshot.equal(p.CreateSnapshot)) {
+		if p, ok := y.Op.(*Command_CreateSnapshot); !ok || !(o.CreateSnapshot.EqualTo(p.CreateSnapshot)) {
 			return false
 		}
 	case *Command_DeleteSnapshot:
-		if p, ok := y.Op.(*Command_DeleteSnapshot); !ok || !(o.DeleteSnapshot.equal(p.DeleteSnapshot)) {
+		if p, ok := y.Op.(*Command_DeleteSnapshot); !ok || !(o.DeleteSnapshot.EqualTo(p.DeleteSnapshot)) {
 			return false
 		}
 	case *Command_RestoreSnapshot:
-		if p, ok := y.Op.(*Command_RestoreSnapshot); !ok || !(o.RestoreSnapshot.equal(p.RestoreSnapshot)) {
+		if p, ok := y.Op.(*Command_RestoreSnapshot); !ok || !(o.RestoreSnapshot.EqualTo(p.RestoreSnapshot)) {
 			return false
 		}
 	case *Command_CloneSnapshot:
-		if p, ok := y.Op.(*Command_CloneSnapshot); !ok || !(o.CloneSnapshot.equal(p.CloneSnapshot)) {
+		if p, ok := y.Op.(*Command_CloneSnapshot); !ok || !(o.CloneSnapshot.EqualTo(p.CloneSnapshot)) {
 			return false
 		}
 	case *Command_AddSnapshot:
-		if p, ok := y.Op.(*Command_AddSnapshot); !ok || !(o.AddSnapshot.equal(p.AddSnapshot)) {
+		if p, ok := y.Op.(*Command_AddSnapshot); !ok || !(o.AddSnapshot.EqualTo(p.AddSnapshot)) {
 			return false
 		}
 	case *Command_SnapshotAdded:
-		if p, ok := y.Op.(*Command_SnapshotAdded); !ok || !(o.SnapshotAdded.equal(p.SnapshotAdded)) {
+		if p, ok := y.Op.(*Command_SnapshotAdded); !ok || !(o.SnapshotAdded.EqualTo(p.SnapshotAdded)) {
 			return false
 		}
 	case *Command_Restore:
-		if p, ok := y.Op.(*Command_Restore); !ok || !(o.Restore.equal(p.Restore)) {
+		if p, ok := y.Op.(*Command_Restore); !ok || !(o.Restore.EqualTo(p.Restore)) {
 			return false
 		}
 	case *Command_Settle:
-		if p, ok := y.Op.(*Command_Settle); !ok || !(o.Settle.equal(p.Settle)) {
+		if p, ok := y.Op.(*Command_Settle); !ok || !(o.Settle.EqualTo(p.Settle)) {
 			return false
 		}
 	case *Command_Readmit:
-		if p, ok := y.Op.(*Command_Readmit); !ok || !(o.Readmit.equal(p.Readmit)) {
+		if p, ok := y.Op.(*Command_Readmit); !ok || !(o.Readmit.EqualTo(p.Readmit)) {
 			return false
 		}
 	case *Command_ConfirmOff:
-		if p, ok := y.Op.(*Command_ConfirmOff); !ok || !(o.ConfirmOff.equal(p.ConfirmOff)) {
+		if p, ok := y.Op.(*Command_ConfirmOff); !ok || !(o.ConfirmOff.EqualTo(p.ConfirmOff)) {
 			return false
 		}
 	case *Command_ConfirmOldOff:
-		if p, ok := y.Op.(*Command_ConfirmOldOff); !ok || !(o.ConfirmOldOff.equal(p.ConfirmOldOff)) {
+		if p, ok := y.Op.(*Command_ConfirmOldOff); !ok || !(o.ConfirmOldOff.EqualTo(p.ConfirmOldOff)) {
 			return false
 		}
 	case *Command_MigrateVm:
-		if p, ok := y.Op.(*Command_MigrateVm); !ok || !(o.MigrateVm.equal(p.MigrateVm)) {
+		if p, ok := y.Op.(*Command_MigrateVm); !ok || !(o.MigrateVm.EqualTo(p.MigrateVm)) {
 			return false
 		}
 	case *Command_CancelMigration:
-		if p, ok := y.Op.(*Command_CancelMigration); !ok || !(o.CancelMigration.equal(p.CancelMigration)) {
+		if p, ok := y.Op.(*Command_CancelMigration); !ok || !(o.CancelMigration.EqualTo(p.CancelMigration)) {
 			return false
 		}
 	case *Command_Switch:
-		if p, ok := y.Op.(*Command_Switch); !ok || !(o.Switch.equal(p.Switch)) {
+		if p, ok := y.Op.(*Command_Switch); !ok || !(o.Switch.EqualTo(p.Switch)) {
 			return false
 		}
 	case *Command_CreateVolume:
-		if p, ok := y.Op.(*Command_CreateVolume); !ok || !(o.CreateVolume.equal(p.CreateVolume)) {
+		if p, ok := y.Op.(*Command_CreateVolume); !ok || !(o.CreateVolume.EqualTo(p.CreateVolume)) {
 			return false
 		}
 	case *Command_GrowVolume:
-		if p, ok := y.Op.(*Command_GrowVolume); !ok || !(o.GrowVolume.equal(p.GrowVolume)) {
+		if p, ok := y.Op.(*Command_GrowVolume); !ok || !(o.GrowVolume.EqualTo(p.GrowVolume)) {
 			return false
 		}
 	case *Command_DeleteVolume:
-		if p, ok := y.Op.(*Command_DeleteVolume); !ok || !(o.DeleteVolume.equal(p.DeleteVolume)) {
+		if p, ok := y.Op.(*Command_DeleteVolume); !ok || !(o.DeleteVolume.EqualTo(p.DeleteVolume)) {
 			return false
 		}
 	case *Command_SetCopies:
-		if p, ok := y.Op.(*Command_SetCopies); !ok || !(o.SetCopies.equal(p.SetCopies)) {
+		if p, ok := y.Op.(*Command_SetCopies); !ok || !(o.SetCopies.EqualTo(p.SetCopies)) {
 			return false
 		}
 	case *Command_RecoverVolume:
-		if p, ok := y.Op.(*Command_RecoverVolume); !ok || !(o.RecoverVolume.equal(p.RecoverVolume)) {
+		if p, ok := y.Op.(*Command_RecoverVolume); !ok || !(o.RecoverVolume.EqualTo(p.RecoverVolume)) {
 			return false
 		}
 	case *Command_RepairCopies:
-		if p, ok := y.Op.(*Command_RepairCopies); !ok || !(o.RepairCopies.equal(p.RepairCopies)) {
+		if p, ok := y.Op.(*Command_RepairCopies); !ok || !(o.RepairCopies.EqualTo(p.RepairCopies)) {
 			return false
 		}
 	case *Command_VerifyVolume:
-		if p, ok := y.Op.(*Command_VerifyVolume); !ok || !(o.VerifyVolume.equal(p.VerifyVolume)) {
+		if p, ok := y.Op.(*Command_VerifyVolume); !ok || !(o.VerifyVolume.EqualTo(p.VerifyVolume)) {
 			return false
 		}
 	case *Command_RepairVolume:
-		if p, ok := y.Op.(*Command_RepairVolume); !ok || !(o.RepairVolume.equal(p.RepairVolume)) {
+		if p, ok := y.Op.(*Command_RepairVolume); !ok || !(o.RepairVolume.EqualTo(p.RepairVolume)) {
 			return false
 		}
 	case *Command_CreateToken:
-		if p, ok := y.Op.(*Command_CreateToken); !ok || !(o.CreateToken.equal(p.CreateToken)) {
+		if p, ok := y.Op.(*Command_CreateToken); !ok || !(o.CreateToken.EqualTo(p.CreateToken)) {
 			return false
 		}
 	case *Command_DeleteToken:
-		if p, ok := y.Op.(*Command_DeleteToken); !ok || !(o.DeleteToken.equal(p.DeleteToken)) {
+		if p, ok := y.Op.(*Command_DeleteToken); !ok || !(o.DeleteToken.EqualTo(p.DeleteToken)) {
 			return false
 		}
 	case *Command_Login:
-		if p, ok := y.Op.(*Command_Login); !ok || !(o.Login.equal(p.Login)) {
+		if p, ok := y.Op.(*Command_Login); !ok || !(o.Login.EqualTo(p.Login)) {
 			return false
 		}
 	case *Command_SetRole:
-		if p, ok := y.Op.(*Command_SetRole); !ok || !(o.SetRole.equal(p.SetRole)) {
+		if p, ok := y.Op.(*Command_SetRole); !ok || !(o.SetRole.EqualTo(p.SetRole)) {
 			return false
 		}
 	case *Command_DeleteUser:
-		if p, ok := y.Op.(*Command_DeleteUser); !ok || !(o.DeleteUser.equal(p.DeleteUser)) {
+		if p, ok := y.Op.(*Command_DeleteUser); !ok || !(o.DeleteUser.EqualTo(p.DeleteUser)) {
 			return false
 		}
 	case *Command_SetAuthority:
-		if p, ok := y.Op.(*Command_SetAuthority); !ok || !(o.SetAuthority.equal(p.SetAuthority)) {
+		if p, ok := y.Op.(*Command_SetAuthority); !ok || !(o.SetAuthority.EqualTo(p.SetAuthority)) {
 			return false
 		}
 	case *Command_SetAddress:
-		if p, ok := y.Op.(*Command_SetAddress); !ok || !(o.SetAddress.equal(p.SetAddress)) {
+		if p, ok := y.Op.(*Command_SetAddress); !ok || !(o.SetAddress.EqualTo(p.SetAddress)) {
 			return false
 		}
 	case *Command_SetVote:
-		if p, ok := y.Op.(*Command_SetVote); !ok || !(o.SetVote.equal(p.SetVote)) {
+		if p, ok := y.Op.(*Command_SetVote); !ok || !(o.SetVote.EqualTo(p.SetVote)) {
 			return false
 		}
 	case *Command_Absence:
-		if p, ok := y.Op.(*Command_Absence); !ok || !(o.Absence.equal(p.Absence)) {
+		if p, ok := y.Op.(*Command_Absence); !ok || !(o.Absence.EqualTo(p.Absence)) {
 			return false
 		}
 	case *Command_Found:
-		if p, ok := y.Op.(*Command_Found); !ok || !(o.Found.equal(p.Found)) {
+		if p, ok := y.Op.(*Command_Found); !ok || !(o.Found.EqualTo(p.Found)) {
 			return false
 		}
 	case *Command_SetHostKey:
-		if p, ok := y.Op.(*Command_SetHostKey); !ok || !(o.SetHostKey.equal(p.SetHostKey)) {
+		if p, ok := y.Op.(*Command_SetHostKey); !ok || !(o.SetHostKey.EqualTo(p.SetHostKey)) {
 			return false
 		}
 	case *Command_PutSecret:
-		if p, ok := y.Op.(*Command_PutSecret); !ok || !(o.PutSecret.equal(p.PutSecret)) {
+		if p, ok := y.Op.(*Command_PutSecret); !ok || !(o.PutSecret.EqualTo(p.PutSecret)) {
 			return false
 		}
 	case *Command_ResealSecret:
-		if p, ok := y.Op.(*Command_ResealSecret); !ok || !(o.ResealSecret.equal(p.ResealSecret)) {
+		if p, ok := y.Op.(*Command_ResealSecret); !ok || !(o.ResealSecret.EqualTo(p.ResealSecret)) {
 			return false
 		}
 	case *Command_DeleteSecret:
-		if p, ok := y.Op.(*Command_DeleteSecret); !ok || !(o.DeleteSecret.equal(p.DeleteSecret)) {
+		if p, ok := y.Op.(*Command_DeleteSecret); !ok || !(o.DeleteSecret.EqualTo(p.DeleteSecret)) {
 			return false
 		}
 	case *Command_TagOnly:
-		if p, ok := y.Op.(*Command_TagOnly); !ok || !(o.TagOnly.equal(p.TagOnly)) {
+		if p, ok := y.Op.(*Command_TagOnly); !ok || !(o.TagOnly.EqualTo(p.TagOnly)) {
 			return false
 		}
 	case *Command_AddContainer:
-		if p, ok := y.Op.(*Command_AddContainer); !ok || !(o.AddContainer.equal(p.AddContainer)) {
+		if p, ok := y.Op.(*Command_AddContainer); !ok || !(o.AddContainer.EqualTo(p.AddContainer)) {
 			return false
 		}
 	case *Command_DeleteImage:
-		if p, ok := y.Op.(*Command_DeleteImage); !ok || !(o.DeleteImage.equal(p.DeleteImage)) {
+		if p, ok := y.Op.(*Command_DeleteImage); !ok || !(o.DeleteImage.EqualTo(p.DeleteImage)) {
 			return false
 		}
 	case *Command_SetKernel:
-		if p, ok := y.Op.(*Command_SetKernel); !ok || !(o.SetKernel.equal(p.SetKernel)) {
+		if p, ok := y.Op.(*Command_SetKernel); !ok || !(o.SetKernel.EqualTo(p.SetKernel)) {
 			return false
 		}
 	default:
@@ -1473,17 +1475,17 @@ func (x *Command) equal(y *Command) bool {
 		x.WallTime == y.WallTime &&
 		x.RequestId == y.RequestId &&
 		x.Principal == y.Principal &&
-		equalList(x.PayloadHash, y.PayloadHash) &&
+		wire.EqualList(x.PayloadHash, y.PayloadHash) &&
 		x.Session == y.Session &&
 		x.IfUid == y.IfUid &&
 		x.IfRevision == y.IfRevision &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.IfSession == y.IfSession &&
-		x.Credential.equal(y.Credential) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Credential.EqualTo(y.Credential) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SessionOp) sizeWire() (n int) {
+func (x *SessionOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1499,43 +1501,43 @@ func (x *SessionOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SessionOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SessionOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Lock) > 0 {
-		i = putString(b, i, x.Lock)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Lock)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.End {
-		i = putBool(b, i, x.End)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.End)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *SessionOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SessionOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 16:
-			x.End = r.varint() != 0
+			x.End = r.Varint() != 0
 		case 26:
-			x.Lock = r.string()
+			x.Lock = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SessionOp) shallow() *SessionOp {
+func (x *SessionOp) ShallowCopy() *SessionOp {
 	if x == nil {
 		return nil
 	}
@@ -1543,28 +1545,28 @@ func (x *SessionOp) shallow() *SessionOp {
 		Id:            x.Id,
 		End:           x.End,
 		Lock:          x.Lock,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SessionOp) clone() *SessionOp {
-	if x = x.shallow(); x == nil {
+func (x *SessionOp) DeepCopy() *SessionOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SessionOp) equal(y *SessionOp) bool {
+func (x *SessionOp) EqualTo(y *SessionOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Id == y.Id &&
 		x.End == y.End &&
 		x.Lock == y.Lock &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *TagChange) sizeWire() (n int) {
+func (x *TagChange) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1585,87 +1587,87 @@ func (x *TagChange) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *TagChange) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *TagChange) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.RemoveAnnotations) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RemoveAnnotations[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.RemoveAnnotations[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Annotations) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Annotations) {
+		for _, k := range wire.Backward(few[:0], x.Annotations) {
 			end := i
-			i = putString(b, i, x.Annotations[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 26)
+			i = wire.PutString(b, i, x.Annotations[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 26)
 		}
 	}
 	for k := len(x.RemoveLabels) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RemoveLabels[k])
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.RemoveLabels[k])
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Labels) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Labels) {
+		for _, k := range wire.Backward(few[:0], x.Labels) {
 			end := i
-			i = putString(b, i, x.Labels[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 10)
+			i = wire.PutString(b, i, x.Labels[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 10)
 		}
 	}
 	return i
 }
 
-func (x *TagChange) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *TagChange) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.mapEntry(&x.Labels)
+			r.MapEntry(&x.Labels)
 		case 18:
-			x.RemoveLabels = append(x.RemoveLabels, r.string())
+			x.RemoveLabels = append(x.RemoveLabels, r.Text())
 		case 26:
-			r.mapEntry(&x.Annotations)
+			r.MapEntry(&x.Annotations)
 		case 34:
-			x.RemoveAnnotations = append(x.RemoveAnnotations, r.string())
+			x.RemoveAnnotations = append(x.RemoveAnnotations, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *TagChange) shallow() *TagChange {
+func (x *TagChange) ShallowCopy() *TagChange {
 	if x == nil {
 		return nil
 	}
 	return &TagChange{
 		Labels:            x.Labels,
-		RemoveLabels:      cloneList(x.RemoveLabels),
+		RemoveLabels:      wire.CloneList(x.RemoveLabels),
 		Annotations:       x.Annotations,
-		RemoveAnnotations: cloneList(x.RemoveAnnotations),
-		unknownFields:     cloneList(x.unknownFields),
+		RemoveAnnotations: wire.CloneList(x.RemoveAnnotations),
+		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *TagChange) clone() *TagChange {
-	if x = x.shallow(); x == nil {
+func (x *TagChange) DeepCopy() *TagChange {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Labels = cloneMap(x.Labels)
-	x.Annotations = cloneMap(x.Annotations)
+	x.Labels = wire.CloneMap(x.Labels)
+	x.Annotations = wire.CloneMap(x.Annotations)
 	return x
 }
 
-func (x *TagChange) equal(y *TagChange) bool {
+func (x *TagChange) EqualTo(y *TagChange) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1685,12 +1687,12 @@ func (x *TagChange) equal(y *TagChange) bool {
 			return false
 		}
 	}
-	return equalMap(x.Labels, y.Labels) &&
-		equalMap(x.Annotations, y.Annotations) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualMap(x.Labels, y.Labels) &&
+		wire.EqualMap(x.Annotations, y.Annotations) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *TagOnlyOp) sizeWire() (n int) {
+func (x *TagOnlyOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1703,64 +1705,64 @@ func (x *TagOnlyOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *TagOnlyOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *TagOnlyOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Kind != 0 {
-		i = putVarint(b, i, uint64(x.Kind))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *TagOnlyOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *TagOnlyOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Kind = Kind(r.varint())
+			x.Kind = Kind(r.Varint())
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *TagOnlyOp) shallow() *TagOnlyOp {
+func (x *TagOnlyOp) ShallowCopy() *TagOnlyOp {
 	if x == nil {
 		return nil
 	}
 	return &TagOnlyOp{
 		Kind:          x.Kind,
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *TagOnlyOp) clone() *TagOnlyOp {
-	if x = x.shallow(); x == nil {
+func (x *TagOnlyOp) DeepCopy() *TagOnlyOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *TagOnlyOp) equal(y *TagOnlyOp) bool {
+func (x *TagOnlyOp) EqualTo(y *TagOnlyOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Kind == y.Kind &&
 		x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *LevelOp) sizeWire() (n int) {
+func (x *LevelOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1773,64 +1775,64 @@ func (x *LevelOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *LevelOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *LevelOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *LevelOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *LevelOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *LevelOp) shallow() *LevelOp {
+func (x *LevelOp) ShallowCopy() *LevelOp {
 	if x == nil {
 		return nil
 	}
 	return &LevelOp{
 		NodeId:        x.NodeId,
 		Level:         x.Level,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *LevelOp) clone() *LevelOp {
-	if x = x.shallow(); x == nil {
+func (x *LevelOp) DeepCopy() *LevelOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *LevelOp) equal(y *LevelOp) bool {
+func (x *LevelOp) EqualTo(y *LevelOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.Level == y.Level &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *InitOp) sizeWire() (n int) {
+func (x *InitOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1841,90 +1843,90 @@ func (x *InitOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Generation))
 	}
 	if x.Settings != nil {
-		n += 1 + protowire.SizeBytes(x.Settings.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Settings.SizeWire())
 	}
 	if x.Node != nil {
-		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Node.SizeWire())
 	}
 	if len(x.NetworkCidr) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.NetworkCidr))
 	}
 	if x.Authority != nil {
-		n += 2 + protowire.SizeBytes(x.Authority.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Authority.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *InitOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *InitOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Authority != nil {
 		{
 			end := i
-			i = x.Authority.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Authority.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3202)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	if len(x.NetworkCidr) > 0 {
-		i = putString(b, i, x.NetworkCidr)
-		i = putVarint(b, i, 642)
+		i = wire.PutString(b, i, x.NetworkCidr)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.Node != nil {
 		{
 			end := i
-			i = x.Node.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Node.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Settings != nil {
 		{
 			end := i
-			i = x.Settings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Settings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *InitOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *InitOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 26:
-			r.require(x.Settings == nil)
-			x.Settings = readInto(new(Settings), r.nested())
+			r.Require(x.Settings == nil)
+			x.Settings = wire.ReadInto(new(Settings), r.Nested())
 		case 34:
-			r.require(x.Node == nil)
-			x.Node = readInto(new(AddNodeOp), r.nested())
+			r.Require(x.Node == nil)
+			x.Node = wire.ReadInto(new(AddNodeOp), r.Nested())
 		case 3202:
-			r.require(x.Authority == nil)
-			x.Authority = readInto(new(Authority), r.nested())
+			r.Require(x.Authority == nil)
+			x.Authority = wire.ReadInto(new(Authority), r.Nested())
 		case 642:
-			x.NetworkCidr = r.string()
+			x.NetworkCidr = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *InitOp) shallow() *InitOp {
+func (x *InitOp) ShallowCopy() *InitOp {
 	if x == nil {
 		return nil
 	}
@@ -1935,34 +1937,34 @@ func (x *InitOp) shallow() *InitOp {
 		Node:          x.Node,
 		NetworkCidr:   x.NetworkCidr,
 		Authority:     x.Authority,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *InitOp) clone() *InitOp {
-	if x = x.shallow(); x == nil {
+func (x *InitOp) DeepCopy() *InitOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Settings = x.Settings.clone()
-	x.Node = x.Node.clone()
-	x.Authority = x.Authority.clone()
+	x.Settings = x.Settings.DeepCopy()
+	x.Node = x.Node.DeepCopy()
+	x.Authority = x.Authority.DeepCopy()
 	return x
 }
 
-func (x *InitOp) equal(y *InitOp) bool {
+func (x *InitOp) EqualTo(y *InitOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.ClusterId == y.ClusterId &&
 		x.Generation == y.Generation &&
-		x.Settings.equal(y.Settings) &&
-		x.Node.equal(y.Node) &&
+		x.Settings.EqualTo(y.Settings) &&
+		x.Node.EqualTo(y.Node) &&
 		x.NetworkCidr == y.NetworkCidr &&
-		x.Authority.equal(y.Authority) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Authority.EqualTo(y.Authority) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CreateVMOp) sizeWire() (n int) {
+func (x *CreateVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1970,7 +1972,7 @@ func (x *CreateVMOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.ValidateOnly {
 		n += 1 + 1
@@ -1979,7 +1981,7 @@ func (x *CreateVMOp) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(x.NamePrefix))
 	}
 	if x.TakeOver != nil {
-		n += 2 + protowire.SizeBytes(x.TakeOver.sizeWire())
+		n += 2 + protowire.SizeBytes(x.TakeOver.SizeWire())
 	}
 	if x.Stopped {
 		n += 2 + 1
@@ -1993,83 +1995,83 @@ func (x *CreateVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CreateVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CreateVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.BeforeUpload {
-		i = putBool(b, i, x.BeforeUpload)
-		i = putVarint(b, i, 5600)
+		i = wire.PutBool(b, i, x.BeforeUpload)
+		i = wire.PutVarint(b, i, 5600)
 	}
 	if x.AwaitClient {
-		i = putBool(b, i, x.AwaitClient)
-		i = putVarint(b, i, 3288)
+		i = wire.PutBool(b, i, x.AwaitClient)
+		i = wire.PutVarint(b, i, 3288)
 	}
 	if x.Stopped {
-		i = putBool(b, i, x.Stopped)
-		i = putVarint(b, i, 3280)
+		i = wire.PutBool(b, i, x.Stopped)
+		i = wire.PutVarint(b, i, 3280)
 	}
 	if x.TakeOver != nil {
 		{
 			end := i
-			i = x.TakeOver.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.TakeOver.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2402)
+		i = wire.PutVarint(b, i, 2402)
 	}
 	if len(x.NamePrefix) > 0 {
-		i = putString(b, i, x.NamePrefix)
-		i = putVarint(b, i, 1842)
+		i = wire.PutString(b, i, x.NamePrefix)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.ValidateOnly {
-		i = putBool(b, i, x.ValidateOnly)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.ValidateOnly)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CreateVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CreateVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 24:
-			x.ValidateOnly = r.varint() != 0
+			x.ValidateOnly = r.Varint() != 0
 		case 1842:
-			x.NamePrefix = r.string()
+			x.NamePrefix = r.Text()
 		case 2402:
-			r.require(x.TakeOver == nil)
-			x.TakeOver = readInto(new(TakeOver), r.nested())
+			r.Require(x.TakeOver == nil)
+			x.TakeOver = wire.ReadInto(new(TakeOver), r.Nested())
 		case 3280:
-			x.Stopped = r.varint() != 0
+			x.Stopped = r.Varint() != 0
 		case 3288:
-			x.AwaitClient = r.varint() != 0
+			x.AwaitClient = r.Varint() != 0
 		case 5600:
-			x.BeforeUpload = r.varint() != 0
+			x.BeforeUpload = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CreateVMOp) shallow() *CreateVMOp {
+func (x *CreateVMOp) ShallowCopy() *CreateVMOp {
 	if x == nil {
 		return nil
 	}
@@ -2082,35 +2084,35 @@ func (x *CreateVMOp) shallow() *CreateVMOp {
 		Stopped:       x.Stopped,
 		AwaitClient:   x.AwaitClient,
 		BeforeUpload:  x.BeforeUpload,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CreateVMOp) clone() *CreateVMOp {
-	if x = x.shallow(); x == nil {
+func (x *CreateVMOp) DeepCopy() *CreateVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.TakeOver = x.TakeOver.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.TakeOver = x.TakeOver.DeepCopy()
 	return x
 }
 
-func (x *CreateVMOp) equal(y *CreateVMOp) bool {
+func (x *CreateVMOp) EqualTo(y *CreateVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.ValidateOnly == y.ValidateOnly &&
 		x.NamePrefix == y.NamePrefix &&
-		x.TakeOver.equal(y.TakeOver) &&
+		x.TakeOver.EqualTo(y.TakeOver) &&
 		x.Stopped == y.Stopped &&
 		x.AwaitClient == y.AwaitClient &&
 		x.BeforeUpload == y.BeforeUpload &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *UpdateVMOp) sizeWire() (n int) {
+func (x *UpdateVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2118,7 +2120,7 @@ func (x *UpdateVMOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.ValidateOnly {
 		n += 1 + 1
@@ -2147,90 +2149,90 @@ func (x *UpdateVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *UpdateVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *UpdateVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.DetachPaths) - 1; k >= 0; k-- {
-		i = putString(b, i, x.DetachPaths[k])
-		i = putVarint(b, i, 5690)
+		i = wire.PutString(b, i, x.DetachPaths[k])
+		i = wire.PutVarint(b, i, 5690)
 	}
 	if x.ResolveImage {
-		i = putBool(b, i, x.ResolveImage)
-		i = putVarint(b, i, 5680)
+		i = wire.PutBool(b, i, x.ResolveImage)
+		i = wire.PutVarint(b, i, 5680)
 	}
 	for k := len(x.Fields) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Fields[k])
-		i = putVarint(b, i, 1850)
+		i = wire.PutString(b, i, x.Fields[k])
+		i = wire.PutVarint(b, i, 1850)
 	}
 	if x.Merge {
-		i = putBool(b, i, x.Merge)
-		i = putVarint(b, i, 1840)
+		i = wire.PutBool(b, i, x.Merge)
+		i = wire.PutVarint(b, i, 1840)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Restart {
-		i = putBool(b, i, x.Restart)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Restart)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.ValidateOnly {
-		i = putBool(b, i, x.ValidateOnly)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.ValidateOnly)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *UpdateVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *UpdateVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 24:
-			x.ValidateOnly = r.varint() != 0
+			x.ValidateOnly = r.Varint() != 0
 		case 32:
-			x.Restart = r.varint() != 0
+			x.Restart = r.Varint() != 0
 		case 42:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 48:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 1840:
-			x.Merge = r.varint() != 0
+			x.Merge = r.Varint() != 0
 		case 1850:
-			x.Fields = append(x.Fields, r.string())
+			x.Fields = append(x.Fields, r.Text())
 		case 5680:
-			x.ResolveImage = r.varint() != 0
+			x.ResolveImage = r.Varint() != 0
 		case 5690:
-			x.DetachPaths = append(x.DetachPaths, r.string())
+			x.DetachPaths = append(x.DetachPaths, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *UpdateVMOp) shallow() *UpdateVMOp {
+func (x *UpdateVMOp) ShallowCopy() *UpdateVMOp {
 	if x == nil {
 		return nil
 	}
@@ -2242,22 +2244,22 @@ func (x *UpdateVMOp) shallow() *UpdateVMOp {
 		Uid:            x.Uid,
 		SpecGeneration: x.SpecGeneration,
 		Merge:          x.Merge,
-		Fields:         cloneList(x.Fields),
+		Fields:         wire.CloneList(x.Fields),
 		ResolveImage:   x.ResolveImage,
-		DetachPaths:    cloneList(x.DetachPaths),
-		unknownFields:  cloneList(x.unknownFields),
+		DetachPaths:    wire.CloneList(x.DetachPaths),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *UpdateVMOp) clone() *UpdateVMOp {
-	if x = x.shallow(); x == nil {
+func (x *UpdateVMOp) DeepCopy() *UpdateVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
+	x.Spec = x.Spec.DeepCopy()
 	return x
 }
 
-func (x *UpdateVMOp) equal(y *UpdateVMOp) bool {
+func (x *UpdateVMOp) EqualTo(y *UpdateVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2278,17 +2280,17 @@ func (x *UpdateVMOp) equal(y *UpdateVMOp) bool {
 		}
 	}
 	return x.Name == y.Name &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.ValidateOnly == y.ValidateOnly &&
 		x.Restart == y.Restart &&
 		x.Uid == y.Uid &&
 		x.SpecGeneration == y.SpecGeneration &&
 		x.Merge == y.Merge &&
 		x.ResolveImage == y.ResolveImage &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RollbackVMOp) sizeWire() (n int) {
+func (x *RollbackVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2304,43 +2306,43 @@ func (x *RollbackVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RollbackVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RollbackVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Restart {
-		i = putBool(b, i, x.Restart)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Restart)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RollbackVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RollbackVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 24:
-			x.Restart = r.varint() != 0
+			x.Restart = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RollbackVMOp) shallow() *RollbackVMOp {
+func (x *RollbackVMOp) ShallowCopy() *RollbackVMOp {
 	if x == nil {
 		return nil
 	}
@@ -2348,28 +2350,28 @@ func (x *RollbackVMOp) shallow() *RollbackVMOp {
 		Name:           x.Name,
 		SpecGeneration: x.SpecGeneration,
 		Restart:        x.Restart,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RollbackVMOp) clone() *RollbackVMOp {
-	if x = x.shallow(); x == nil {
+func (x *RollbackVMOp) DeepCopy() *RollbackVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RollbackVMOp) equal(y *RollbackVMOp) bool {
+func (x *RollbackVMOp) EqualTo(y *RollbackVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.SpecGeneration == y.SpecGeneration &&
 		x.Restart == y.Restart &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *BuildVMOp) sizeWire() (n int) {
+func (x *BuildVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2388,49 +2390,49 @@ func (x *BuildVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *BuildVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *BuildVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Restart {
-		i = putBool(b, i, x.Restart)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Restart)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Prebuild != nil {
-		i = putVarint(b, i, uint64(*x.Prebuild))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(*x.Prebuild))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Refresh {
-		i = putBool(b, i, x.Refresh)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Refresh)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *BuildVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *BuildVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Refresh = r.varint() != 0
+			x.Refresh = r.Varint() != 0
 		case 24:
-			x.Prebuild = new(uint32(r.varint()))
+			x.Prebuild = new(uint32(r.Varint()))
 		case 32:
-			x.Restart = r.varint() != 0
+			x.Restart = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *BuildVMOp) shallow() *BuildVMOp {
+func (x *BuildVMOp) ShallowCopy() *BuildVMOp {
 	if x == nil {
 		return nil
 	}
@@ -2439,100 +2441,100 @@ func (x *BuildVMOp) shallow() *BuildVMOp {
 		Refresh:       x.Refresh,
 		Prebuild:      x.Prebuild,
 		Restart:       x.Restart,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *BuildVMOp) clone() *BuildVMOp {
-	if x = x.shallow(); x == nil {
+func (x *BuildVMOp) DeepCopy() *BuildVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Prebuild = cloneOptional(x.Prebuild)
+	x.Prebuild = wire.CloneOptional(x.Prebuild)
 	return x
 }
 
-func (x *BuildVMOp) equal(y *BuildVMOp) bool {
+func (x *BuildVMOp) EqualTo(y *BuildVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Refresh == y.Refresh &&
-		equalOptional(x.Prebuild, y.Prebuild) &&
+		wire.EqualOptional(x.Prebuild, y.Prebuild) &&
 		x.Restart == y.Restart &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetPinsOp) sizeWire() (n int) {
+func (x *SetPinsOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Pins != nil {
-		n += 1 + protowire.SizeBytes(x.Pins.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Pins.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetPinsOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetPinsOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Pins != nil {
 		{
 			end := i
-			i = x.Pins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetPinsOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetPinsOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Pins == nil)
-			x.Pins = readInto(new(Pins), r.nested())
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetPinsOp) shallow() *SetPinsOp {
+func (x *SetPinsOp) ShallowCopy() *SetPinsOp {
 	if x == nil {
 		return nil
 	}
 	return &SetPinsOp{
 		Pins:          x.Pins,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetPinsOp) clone() *SetPinsOp {
-	if x = x.shallow(); x == nil {
+func (x *SetPinsOp) DeepCopy() *SetPinsOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Pins = x.Pins.clone()
+	x.Pins = x.Pins.DeepCopy()
 	return x
 }
 
-func (x *SetPinsOp) equal(y *SetPinsOp) bool {
+func (x *SetPinsOp) EqualTo(y *SetPinsOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Pins.equal(y.Pins) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Pins.EqualTo(y.Pins) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RestoreOp) sizeWire() (n int) {
+func (x *RestoreOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Node != nil {
-		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Node.SizeWire())
 	}
 	if x.HostsOff {
 		n += 1 + 1
@@ -2543,48 +2545,48 @@ func (x *RestoreOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestoreOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RestoreOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.HostsOff {
-		i = putBool(b, i, x.HostsOff)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.HostsOff)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Node != nil {
 		{
 			end := i
-			i = x.Node.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Node.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RestoreOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RestoreOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Node == nil)
-			x.Node = readInto(new(AddNodeOp), r.nested())
+			r.Require(x.Node == nil)
+			x.Node = wire.ReadInto(new(AddNodeOp), r.Nested())
 		case 16:
-			x.HostsOff = r.varint() != 0
+			x.HostsOff = r.Varint() != 0
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RestoreOp) shallow() *RestoreOp {
+func (x *RestoreOp) ShallowCopy() *RestoreOp {
 	if x == nil {
 		return nil
 	}
@@ -2592,29 +2594,29 @@ func (x *RestoreOp) shallow() *RestoreOp {
 		Node:          x.Node,
 		HostsOff:      x.HostsOff,
 		NodeId:        x.NodeId,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RestoreOp) clone() *RestoreOp {
-	if x = x.shallow(); x == nil {
+func (x *RestoreOp) DeepCopy() *RestoreOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Node = x.Node.clone()
+	x.Node = x.Node.DeepCopy()
 	return x
 }
 
-func (x *RestoreOp) equal(y *RestoreOp) bool {
+func (x *RestoreOp) EqualTo(y *RestoreOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Node.equal(y.Node) &&
+	return x.Node.EqualTo(y.Node) &&
 		x.HostsOff == y.HostsOff &&
 		x.NodeId == y.NodeId &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SettleOp) sizeWire() (n int) {
+func (x *SettleOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2630,43 +2632,43 @@ func (x *SettleOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SettleOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SettleOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Accounted {
-		i = putBool(b, i, x.Accounted)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Accounted)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.WaitedNs != 0 {
-		i = putVarint(b, i, uint64(x.WaitedNs))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.WaitedNs))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Term != 0 {
-		i = putVarint(b, i, uint64(x.Term))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Term))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *SettleOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SettleOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Term = uint64(r.varint())
+			x.Term = uint64(r.Varint())
 		case 16:
-			x.WaitedNs = int64(r.varint())
+			x.WaitedNs = int64(r.Varint())
 		case 24:
-			x.Accounted = r.varint() != 0
+			x.Accounted = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SettleOp) shallow() *SettleOp {
+func (x *SettleOp) ShallowCopy() *SettleOp {
 	if x == nil {
 		return nil
 	}
@@ -2674,28 +2676,28 @@ func (x *SettleOp) shallow() *SettleOp {
 		Term:          x.Term,
 		WaitedNs:      x.WaitedNs,
 		Accounted:     x.Accounted,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SettleOp) clone() *SettleOp {
-	if x = x.shallow(); x == nil {
+func (x *SettleOp) DeepCopy() *SettleOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SettleOp) equal(y *SettleOp) bool {
+func (x *SettleOp) EqualTo(y *SettleOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Term == y.Term &&
 		x.WaitedNs == y.WaitedNs &&
 		x.Accounted == y.Accounted &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FoundOp) sizeWire() (n int) {
+func (x *FoundOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2703,101 +2705,101 @@ func (x *FoundOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
 	}
 	for _, v := range x.Found {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Volumes {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Orphaned {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FoundOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Orphaned) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Orphaned[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Orphaned[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	for k := len(x.Found) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Found[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Found[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *FoundOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FoundOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
+			x.Found = append(x.Found, wire.ReadInto(new(FoundVM), r.Nested()))
 		case 26:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeReport), r.Nested()))
 		case 34:
-			x.Orphaned = append(x.Orphaned, readInto(new(FoundVM), r.nested()))
+			x.Orphaned = append(x.Orphaned, wire.ReadInto(new(FoundVM), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FoundOp) shallow() *FoundOp {
+func (x *FoundOp) ShallowCopy() *FoundOp {
 	if x == nil {
 		return nil
 	}
 	return &FoundOp{
 		NodeId:        x.NodeId,
-		Found:         cloneList(x.Found),
-		Volumes:       cloneList(x.Volumes),
-		Orphaned:      cloneList(x.Orphaned),
-		unknownFields: cloneList(x.unknownFields),
+		Found:         wire.CloneList(x.Found),
+		Volumes:       wire.CloneList(x.Volumes),
+		Orphaned:      wire.CloneList(x.Orphaned),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FoundOp) clone() *FoundOp {
-	if x = x.shallow(); x == nil {
+func (x *FoundOp) DeepCopy() *FoundOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Found {
-		x.Found[i] = v.clone()
+		x.Found[i] = v.DeepCopy()
 	}
 	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
+		x.Volumes[i] = v.DeepCopy()
 	}
 	for i, v := range x.Orphaned {
-		x.Orphaned[i] = v.clone()
+		x.Orphaned[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *FoundOp) equal(y *FoundOp) bool {
+func (x *FoundOp) EqualTo(y *FoundOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2805,7 +2807,7 @@ func (x *FoundOp) equal(y *FoundOp) bool {
 		return false
 	}
 	for i, v := range x.Found {
-		if !(v.equal(y.Found[i])) {
+		if !(v.EqualTo(y.Found[i])) {
 			return false
 		}
 	}
@@ -2813,7 +2815,7 @@ func (x *FoundOp) equal(y *FoundOp) bool {
 		return false
 	}
 	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
+		if !(v.EqualTo(y.Volumes[i])) {
 			return false
 		}
 	}
@@ -2821,15 +2823,15 @@ func (x *FoundOp) equal(y *FoundOp) bool {
 		return false
 	}
 	for i, v := range x.Orphaned {
-		if !(v.equal(y.Orphaned[i])) {
+		if !(v.EqualTo(y.Orphaned[i])) {
 			return false
 		}
 	}
 	return x.NodeId == y.NodeId &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FoundVM) sizeWire() (n int) {
+func (x *FoundVM) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2837,7 +2839,7 @@ func (x *FoundVM) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.Arriving {
 		n += 1 + 1
@@ -2854,66 +2856,66 @@ func (x *FoundVM) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundVM) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FoundVM) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.NeverRun {
-		i = putBool(b, i, x.NeverRun)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.NeverRun)
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Disks[k])
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Disks[k])
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.HandedOver != 0 {
-		i = putVarint(b, i, uint64(x.HandedOver))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.HandedOver))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Arriving {
-		i = putBool(b, i, x.Arriving)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Arriving)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *FoundVM) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FoundVM) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 24:
-			x.Arriving = r.varint() != 0
+			x.Arriving = r.Varint() != 0
 		case 32:
-			x.HandedOver = uint64(r.varint())
+			x.HandedOver = uint64(r.Varint())
 		case 42:
-			x.Disks = append(x.Disks, r.string())
+			x.Disks = append(x.Disks, r.Text())
 		case 48:
-			x.NeverRun = r.varint() != 0
+			x.NeverRun = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FoundVM) shallow() *FoundVM {
+func (x *FoundVM) ShallowCopy() *FoundVM {
 	if x == nil {
 		return nil
 	}
@@ -2922,21 +2924,21 @@ func (x *FoundVM) shallow() *FoundVM {
 		Incarnation:   x.Incarnation,
 		Arriving:      x.Arriving,
 		HandedOver:    x.HandedOver,
-		Disks:         cloneList(x.Disks),
+		Disks:         wire.CloneList(x.Disks),
 		NeverRun:      x.NeverRun,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FoundVM) clone() *FoundVM {
-	if x = x.shallow(); x == nil {
+func (x *FoundVM) DeepCopy() *FoundVM {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
 	return x
 }
 
-func (x *FoundVM) equal(y *FoundVM) bool {
+func (x *FoundVM) EqualTo(y *FoundVM) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2949,14 +2951,14 @@ func (x *FoundVM) equal(y *FoundVM) bool {
 		}
 	}
 	return x.Uid == y.Uid &&
-		x.Incarnation.equal(y.Incarnation) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
 		x.Arriving == y.Arriving &&
 		x.HandedOver == y.HandedOver &&
 		x.NeverRun == y.NeverRun &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ReadmitOp) sizeWire() (n int) {
+func (x *ReadmitOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2967,53 +2969,53 @@ func (x *ReadmitOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Generation))
 	}
 	if x.Node != nil {
-		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Node.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ReadmitOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ReadmitOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Node != nil {
 		{
 			end := i
-			i = x.Node.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Node.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *ReadmitOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ReadmitOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 26:
-			r.require(x.Node == nil)
-			x.Node = readInto(new(AddNodeOp), r.nested())
+			r.Require(x.Node == nil)
+			x.Node = wire.ReadInto(new(AddNodeOp), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ReadmitOp) shallow() *ReadmitOp {
+func (x *ReadmitOp) ShallowCopy() *ReadmitOp {
 	if x == nil {
 		return nil
 	}
@@ -3021,94 +3023,94 @@ func (x *ReadmitOp) shallow() *ReadmitOp {
 		NodeId:        x.NodeId,
 		Generation:    x.Generation,
 		Node:          x.Node,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ReadmitOp) clone() *ReadmitOp {
-	if x = x.shallow(); x == nil {
+func (x *ReadmitOp) DeepCopy() *ReadmitOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Node = x.Node.clone()
+	x.Node = x.Node.DeepCopy()
 	return x
 }
 
-func (x *ReadmitOp) equal(y *ReadmitOp) bool {
+func (x *ReadmitOp) EqualTo(y *ReadmitOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.Generation == y.Generation &&
-		x.Node.equal(y.Node) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Node.EqualTo(y.Node) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetSettingsOp) sizeWire() (n int) {
+func (x *SetSettingsOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Settings != nil {
-		n += 1 + protowire.SizeBytes(x.Settings.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Settings.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetSettingsOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetSettingsOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Settings != nil {
 		{
 			end := i
-			i = x.Settings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Settings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetSettingsOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetSettingsOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Settings == nil)
-			x.Settings = readInto(new(Settings), r.nested())
+			r.Require(x.Settings == nil)
+			x.Settings = wire.ReadInto(new(Settings), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetSettingsOp) shallow() *SetSettingsOp {
+func (x *SetSettingsOp) ShallowCopy() *SetSettingsOp {
 	if x == nil {
 		return nil
 	}
 	return &SetSettingsOp{
 		Settings:      x.Settings,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetSettingsOp) clone() *SetSettingsOp {
-	if x = x.shallow(); x == nil {
+func (x *SetSettingsOp) DeepCopy() *SetSettingsOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Settings = x.Settings.clone()
+	x.Settings = x.Settings.DeepCopy()
 	return x
 }
 
-func (x *SetSettingsOp) equal(y *SetSettingsOp) bool {
+func (x *SetSettingsOp) EqualTo(y *SetSettingsOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Settings.equal(y.Settings) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Settings.EqualTo(y.Settings) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteVMOp) sizeWire() (n int) {
+func (x *DeleteVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3130,55 +3132,55 @@ func (x *DeleteVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.KeepDisks {
-		i = putBool(b, i, x.KeepDisks)
-		i = putVarint(b, i, 5760)
+		i = wire.PutBool(b, i, x.KeepDisks)
+		i = wire.PutVarint(b, i, 5760)
 	}
 	if x.StopGraceMs != nil {
-		i = putVarint(b, i, uint64(*x.StopGraceMs))
-		i = putVarint(b, i, 3280)
+		i = wire.PutVarint(b, i, uint64(*x.StopGraceMs))
+		i = wire.PutVarint(b, i, 3280)
 	}
 	if x.Volumes {
-		i = putBool(b, i, x.Volumes)
-		i = putVarint(b, i, 960)
+		i = wire.PutBool(b, i, x.Volumes)
+		i = wire.PutVarint(b, i, 960)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 960:
-			x.Volumes = r.varint() != 0
+			x.Volumes = r.Varint() != 0
 		case 3280:
-			x.StopGraceMs = new(uint32(r.varint()))
+			x.StopGraceMs = new(uint32(r.Varint()))
 		case 5760:
-			x.KeepDisks = r.varint() != 0
+			x.KeepDisks = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteVMOp) shallow() *DeleteVMOp {
+func (x *DeleteVMOp) ShallowCopy() *DeleteVMOp {
 	if x == nil {
 		return nil
 	}
@@ -3188,31 +3190,31 @@ func (x *DeleteVMOp) shallow() *DeleteVMOp {
 		Volumes:       x.Volumes,
 		StopGraceMs:   x.StopGraceMs,
 		KeepDisks:     x.KeepDisks,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteVMOp) clone() *DeleteVMOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteVMOp) DeepCopy() *DeleteVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	x.StopGraceMs = wire.CloneOptional(x.StopGraceMs)
 	return x
 }
 
-func (x *DeleteVMOp) equal(y *DeleteVMOp) bool {
+func (x *DeleteVMOp) EqualTo(y *DeleteVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
 		x.Volumes == y.Volumes &&
-		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		wire.EqualOptional(x.StopGraceMs, y.StopGraceMs) &&
 		x.KeepDisks == y.KeepDisks &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PowerOp) sizeWire() (n int) {
+func (x *PowerOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3237,61 +3239,61 @@ func (x *PowerOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PowerOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PowerOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.AwaitClient {
-		i = putBool(b, i, x.AwaitClient)
-		i = putVarint(b, i, 3288)
+		i = wire.PutBool(b, i, x.AwaitClient)
+		i = wire.PutVarint(b, i, 3288)
 	}
 	if x.StopGraceMs != nil {
-		i = putVarint(b, i, uint64(*x.StopGraceMs))
-		i = putVarint(b, i, 3280)
+		i = wire.PutVarint(b, i, uint64(*x.StopGraceMs))
+		i = wire.PutVarint(b, i, 3280)
 	}
 	for k := len(x.NewDisks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.NewDisks[k])
-		i = putVarint(b, i, 1602)
+		i = wire.PutString(b, i, x.NewDisks[k])
+		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.Restart {
-		i = putBool(b, i, x.Restart)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Restart)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Run {
-		i = putBool(b, i, x.Run)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Run)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *PowerOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PowerOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Run = r.varint() != 0
+			x.Run = r.Varint() != 0
 		case 24:
-			x.Restart = r.varint() != 0
+			x.Restart = r.Varint() != 0
 		case 1602:
-			x.NewDisks = append(x.NewDisks, r.string())
+			x.NewDisks = append(x.NewDisks, r.Text())
 		case 3280:
-			x.StopGraceMs = new(uint32(r.varint()))
+			x.StopGraceMs = new(uint32(r.Varint()))
 		case 3288:
-			x.AwaitClient = r.varint() != 0
+			x.AwaitClient = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PowerOp) shallow() *PowerOp {
+func (x *PowerOp) ShallowCopy() *PowerOp {
 	if x == nil {
 		return nil
 	}
@@ -3299,22 +3301,22 @@ func (x *PowerOp) shallow() *PowerOp {
 		Name:          x.Name,
 		Run:           x.Run,
 		Restart:       x.Restart,
-		NewDisks:      cloneList(x.NewDisks),
+		NewDisks:      wire.CloneList(x.NewDisks),
 		StopGraceMs:   x.StopGraceMs,
 		AwaitClient:   x.AwaitClient,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PowerOp) clone() *PowerOp {
-	if x = x.shallow(); x == nil {
+func (x *PowerOp) DeepCopy() *PowerOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	x.StopGraceMs = wire.CloneOptional(x.StopGraceMs)
 	return x
 }
 
-func (x *PowerOp) equal(y *PowerOp) bool {
+func (x *PowerOp) EqualTo(y *PowerOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -3329,12 +3331,12 @@ func (x *PowerOp) equal(y *PowerOp) bool {
 	return x.Name == y.Name &&
 		x.Run == y.Run &&
 		x.Restart == y.Restart &&
-		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		wire.EqualOptional(x.StopGraceMs, y.StopGraceMs) &&
 		x.AwaitClient == y.AwaitClient &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PauseOp) sizeWire() (n int) {
+func (x *PauseOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3347,64 +3349,64 @@ func (x *PauseOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PauseOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PauseOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Paused {
-		i = putBool(b, i, x.Paused)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Paused)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *PauseOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PauseOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Paused = r.varint() != 0
+			x.Paused = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PauseOp) shallow() *PauseOp {
+func (x *PauseOp) ShallowCopy() *PauseOp {
 	if x == nil {
 		return nil
 	}
 	return &PauseOp{
 		Name:          x.Name,
 		Paused:        x.Paused,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PauseOp) clone() *PauseOp {
-	if x = x.shallow(); x == nil {
+func (x *PauseOp) DeepCopy() *PauseOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *PauseOp) equal(y *PauseOp) bool {
+func (x *PauseOp) EqualTo(y *PauseOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Paused == y.Paused &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *MigrateVMOp) sizeWire() (n int) {
+func (x *MigrateVMOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3426,55 +3428,55 @@ func (x *MigrateVMOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MigrateVMOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MigrateVMOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ValidateOnly {
-		i = putBool(b, i, x.ValidateOnly)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.ValidateOnly)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.TimeoutMs != 0 {
-		i = putVarint(b, i, uint64(x.TimeoutMs))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.TimeoutMs))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Offline {
-		i = putBool(b, i, x.Offline)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Offline)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.To) > 0 {
-		i = putString(b, i, x.To)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.To)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *MigrateVMOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *MigrateVMOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.To = r.string()
+			x.To = r.Text()
 		case 24:
-			x.Offline = r.varint() != 0
+			x.Offline = r.Varint() != 0
 		case 32:
-			x.TimeoutMs = uint32(r.varint())
+			x.TimeoutMs = uint32(r.Varint())
 		case 40:
-			x.ValidateOnly = r.varint() != 0
+			x.ValidateOnly = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *MigrateVMOp) shallow() *MigrateVMOp {
+func (x *MigrateVMOp) ShallowCopy() *MigrateVMOp {
 	if x == nil {
 		return nil
 	}
@@ -3484,18 +3486,18 @@ func (x *MigrateVMOp) shallow() *MigrateVMOp {
 		Offline:       x.Offline,
 		TimeoutMs:     x.TimeoutMs,
 		ValidateOnly:  x.ValidateOnly,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *MigrateVMOp) clone() *MigrateVMOp {
-	if x = x.shallow(); x == nil {
+func (x *MigrateVMOp) DeepCopy() *MigrateVMOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *MigrateVMOp) equal(y *MigrateVMOp) bool {
+func (x *MigrateVMOp) EqualTo(y *MigrateVMOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -3504,10 +3506,10 @@ func (x *MigrateVMOp) equal(y *MigrateVMOp) bool {
 		x.Offline == y.Offline &&
 		x.TimeoutMs == y.TimeoutMs &&
 		x.ValidateOnly == y.ValidateOnly &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CancelMigrationOp) sizeWire() (n int) {
+func (x *CancelMigrationOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3523,43 +3525,43 @@ func (x *CancelMigrationOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CancelMigrationOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CancelMigrationOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Expired {
-		i = putBool(b, i, x.Expired)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Expired)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CancelMigrationOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CancelMigrationOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 24:
-			x.Expired = r.varint() != 0
+			x.Expired = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CancelMigrationOp) shallow() *CancelMigrationOp {
+func (x *CancelMigrationOp) ShallowCopy() *CancelMigrationOp {
 	if x == nil {
 		return nil
 	}
@@ -3567,28 +3569,28 @@ func (x *CancelMigrationOp) shallow() *CancelMigrationOp {
 		Name:          x.Name,
 		Id:            x.Id,
 		Expired:       x.Expired,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CancelMigrationOp) clone() *CancelMigrationOp {
-	if x = x.shallow(); x == nil {
+func (x *CancelMigrationOp) DeepCopy() *CancelMigrationOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CancelMigrationOp) equal(y *CancelMigrationOp) bool {
+func (x *CancelMigrationOp) EqualTo(y *CancelMigrationOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Id == y.Id &&
 		x.Expired == y.Expired &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SwitchOp) sizeWire() (n int) {
+func (x *SwitchOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3610,55 +3612,55 @@ func (x *SwitchOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SwitchOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SwitchOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.TargetEpoch != 0 {
-		i = putVarint(b, i, uint64(x.TargetEpoch))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.TargetEpoch))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.SourceEpoch != 0 {
-		i = putVarint(b, i, uint64(x.SourceEpoch))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.SourceEpoch))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Term != 0 {
-		i = putVarint(b, i, uint64(x.Term))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Term))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SwitchOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SwitchOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 24:
-			x.Term = uint64(r.varint())
+			x.Term = uint64(r.Varint())
 		case 32:
-			x.SourceEpoch = uint64(r.varint())
+			x.SourceEpoch = uint64(r.Varint())
 		case 40:
-			x.TargetEpoch = uint64(r.varint())
+			x.TargetEpoch = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SwitchOp) shallow() *SwitchOp {
+func (x *SwitchOp) ShallowCopy() *SwitchOp {
 	if x == nil {
 		return nil
 	}
@@ -3668,18 +3670,18 @@ func (x *SwitchOp) shallow() *SwitchOp {
 		Term:          x.Term,
 		SourceEpoch:   x.SourceEpoch,
 		TargetEpoch:   x.TargetEpoch,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SwitchOp) clone() *SwitchOp {
-	if x = x.shallow(); x == nil {
+func (x *SwitchOp) DeepCopy() *SwitchOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SwitchOp) equal(y *SwitchOp) bool {
+func (x *SwitchOp) EqualTo(y *SwitchOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -3688,10 +3690,10 @@ func (x *SwitchOp) equal(y *SwitchOp) bool {
 		x.Term == y.Term &&
 		x.SourceEpoch == y.SourceEpoch &&
 		x.TargetEpoch == y.TargetEpoch &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CreateNetworkOp) sizeWire() (n int) {
+func (x *CreateNetworkOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3699,75 +3701,75 @@ func (x *CreateNetworkOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CreateNetworkOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CreateNetworkOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CreateNetworkOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CreateNetworkOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(NetworkSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(NetworkSpec), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CreateNetworkOp) shallow() *CreateNetworkOp {
+func (x *CreateNetworkOp) ShallowCopy() *CreateNetworkOp {
 	if x == nil {
 		return nil
 	}
 	return &CreateNetworkOp{
 		Name:          x.Name,
 		Spec:          x.Spec,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CreateNetworkOp) clone() *CreateNetworkOp {
-	if x = x.shallow(); x == nil {
+func (x *CreateNetworkOp) DeepCopy() *CreateNetworkOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
+	x.Spec = x.Spec.DeepCopy()
 	return x
 }
 
-func (x *CreateNetworkOp) equal(y *CreateNetworkOp) bool {
+func (x *CreateNetworkOp) EqualTo(y *CreateNetworkOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		x.Spec.equal(y.Spec) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Spec.EqualTo(y.Spec) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteNetworkOp) sizeWire() (n int) {
+func (x *DeleteNetworkOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3777,56 +3779,56 @@ func (x *DeleteNetworkOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteNetworkOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteNetworkOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteNetworkOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteNetworkOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteNetworkOp) shallow() *DeleteNetworkOp {
+func (x *DeleteNetworkOp) ShallowCopy() *DeleteNetworkOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteNetworkOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteNetworkOp) clone() *DeleteNetworkOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteNetworkOp) DeepCopy() *DeleteNetworkOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteNetworkOp) equal(y *DeleteNetworkOp) bool {
+func (x *DeleteNetworkOp) EqualTo(y *DeleteNetworkOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AllowHostPortsOp) sizeWire() (n int) {
+func (x *AllowHostPortsOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3834,7 +3836,7 @@ func (x *AllowHostPortsOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	for _, v := range x.Ports {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Remove {
 		n += 1 + 1
@@ -3842,69 +3844,69 @@ func (x *AllowHostPortsOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AllowHostPortsOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AllowHostPortsOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Remove {
-		i = putBool(b, i, x.Remove)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Remove)
+		i = wire.PutVarint(b, i, 24)
 	}
 	for k := len(x.Ports) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Ports[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Ports[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AllowHostPortsOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AllowHostPortsOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Ports = append(x.Ports, readInto(new(PortRange), r.nested()))
+			x.Ports = append(x.Ports, wire.ReadInto(new(PortRange), r.Nested()))
 		case 24:
-			x.Remove = r.varint() != 0
+			x.Remove = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AllowHostPortsOp) shallow() *AllowHostPortsOp {
+func (x *AllowHostPortsOp) ShallowCopy() *AllowHostPortsOp {
 	if x == nil {
 		return nil
 	}
 	return &AllowHostPortsOp{
 		Name:          x.Name,
-		Ports:         cloneList(x.Ports),
+		Ports:         wire.CloneList(x.Ports),
 		Remove:        x.Remove,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AllowHostPortsOp) clone() *AllowHostPortsOp {
-	if x = x.shallow(); x == nil {
+func (x *AllowHostPortsOp) DeepCopy() *AllowHostPortsOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Ports {
-		x.Ports[i] = v.clone()
+		x.Ports[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *AllowHostPortsOp) equal(y *AllowHostPortsOp) bool {
+func (x *AllowHostPortsOp) EqualTo(y *AllowHostPortsOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -3912,16 +3914,16 @@ func (x *AllowHostPortsOp) equal(y *AllowHostPortsOp) bool {
 		return false
 	}
 	for i, v := range x.Ports {
-		if !(v.equal(y.Ports[i])) {
+		if !(v.EqualTo(y.Ports[i])) {
 			return false
 		}
 	}
 	return x.Name == y.Name &&
 		x.Remove == y.Remove &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddFloatingAddressOp) sizeWire() (n int) {
+func (x *AddFloatingAddressOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3931,56 +3933,56 @@ func (x *AddFloatingAddressOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddFloatingAddressOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddFloatingAddressOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AddFloatingAddressOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddFloatingAddressOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddFloatingAddressOp) shallow() *AddFloatingAddressOp {
+func (x *AddFloatingAddressOp) ShallowCopy() *AddFloatingAddressOp {
 	if x == nil {
 		return nil
 	}
 	return &AddFloatingAddressOp{
 		Address:       x.Address,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddFloatingAddressOp) clone() *AddFloatingAddressOp {
-	if x = x.shallow(); x == nil {
+func (x *AddFloatingAddressOp) DeepCopy() *AddFloatingAddressOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *AddFloatingAddressOp) equal(y *AddFloatingAddressOp) bool {
+func (x *AddFloatingAddressOp) EqualTo(y *AddFloatingAddressOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Address == y.Address &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteFloatingAddressOp) sizeWire() (n int) {
+func (x *DeleteFloatingAddressOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3990,56 +3992,56 @@ func (x *DeleteFloatingAddressOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteFloatingAddressOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteFloatingAddressOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteFloatingAddressOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteFloatingAddressOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteFloatingAddressOp) shallow() *DeleteFloatingAddressOp {
+func (x *DeleteFloatingAddressOp) ShallowCopy() *DeleteFloatingAddressOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteFloatingAddressOp{
 		Address:       x.Address,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteFloatingAddressOp) clone() *DeleteFloatingAddressOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteFloatingAddressOp) DeepCopy() *DeleteFloatingAddressOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteFloatingAddressOp) equal(y *DeleteFloatingAddressOp) bool {
+func (x *DeleteFloatingAddressOp) EqualTo(y *DeleteFloatingAddressOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Address == y.Address &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CreateVolumeOp) sizeWire() (n int) {
+func (x *CreateVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4047,7 +4049,7 @@ func (x *CreateVolumeOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if len(x.Host) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Host))
@@ -4056,70 +4058,70 @@ func (x *CreateVolumeOp) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Beside != nil {
-		n += 1 + protowire.SizeBytes(x.Beside.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Beside.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CreateVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CreateVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Beside != nil {
 		{
 			end := i
-			i = x.Beside.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Beside.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Written {
-		i = putBool(b, i, x.Written)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Written)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Host) > 0 {
-		i = putString(b, i, x.Host)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Host)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CreateVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CreateVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VolumeSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(VolumeSpec), r.Nested())
 		case 26:
-			x.Host = r.string()
+			x.Host = r.Text()
 		case 32:
-			x.Written = r.varint() != 0
+			x.Written = r.Varint() != 0
 		case 42:
-			r.require(x.Beside == nil)
-			x.Beside = readInto(new(VMSpec), r.nested())
+			r.Require(x.Beside == nil)
+			x.Beside = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CreateVolumeOp) shallow() *CreateVolumeOp {
+func (x *CreateVolumeOp) ShallowCopy() *CreateVolumeOp {
 	if x == nil {
 		return nil
 	}
@@ -4129,32 +4131,32 @@ func (x *CreateVolumeOp) shallow() *CreateVolumeOp {
 		Host:          x.Host,
 		Written:       x.Written,
 		Beside:        x.Beside,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CreateVolumeOp) clone() *CreateVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *CreateVolumeOp) DeepCopy() *CreateVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.Beside = x.Beside.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.Beside = x.Beside.DeepCopy()
 	return x
 }
 
-func (x *CreateVolumeOp) equal(y *CreateVolumeOp) bool {
+func (x *CreateVolumeOp) EqualTo(y *CreateVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.Host == y.Host &&
 		x.Written == y.Written &&
-		x.Beside.equal(y.Beside) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Beside.EqualTo(y.Beside) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *GrowVolumeOp) sizeWire() (n int) {
+func (x *GrowVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4167,64 +4169,64 @@ func (x *GrowVolumeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *GrowVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *GrowVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *GrowVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *GrowVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *GrowVolumeOp) shallow() *GrowVolumeOp {
+func (x *GrowVolumeOp) ShallowCopy() *GrowVolumeOp {
 	if x == nil {
 		return nil
 	}
 	return &GrowVolumeOp{
 		Name:          x.Name,
 		SizeMib:       x.SizeMib,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *GrowVolumeOp) clone() *GrowVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *GrowVolumeOp) DeepCopy() *GrowVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *GrowVolumeOp) equal(y *GrowVolumeOp) bool {
+func (x *GrowVolumeOp) EqualTo(y *GrowVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.SizeMib == y.SizeMib &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetCopiesOp) sizeWire() (n int) {
+func (x *SetCopiesOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4237,64 +4239,64 @@ func (x *SetCopiesOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetCopiesOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetCopiesOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Copies != 0 {
-		i = putVarint(b, i, uint64(x.Copies))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Copies))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetCopiesOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetCopiesOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Copies = uint32(r.varint())
+			x.Copies = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetCopiesOp) shallow() *SetCopiesOp {
+func (x *SetCopiesOp) ShallowCopy() *SetCopiesOp {
 	if x == nil {
 		return nil
 	}
 	return &SetCopiesOp{
 		Name:          x.Name,
 		Copies:        x.Copies,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetCopiesOp) clone() *SetCopiesOp {
-	if x = x.shallow(); x == nil {
+func (x *SetCopiesOp) DeepCopy() *SetCopiesOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SetCopiesOp) equal(y *SetCopiesOp) bool {
+func (x *SetCopiesOp) EqualTo(y *SetCopiesOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Copies == y.Copies &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RecoverVolumeOp) sizeWire() (n int) {
+func (x *RecoverVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4307,64 +4309,64 @@ func (x *RecoverVolumeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RecoverVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RecoverVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.From) > 0 {
-		i = putString(b, i, x.From)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.From)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RecoverVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RecoverVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.From = r.string()
+			x.From = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RecoverVolumeOp) shallow() *RecoverVolumeOp {
+func (x *RecoverVolumeOp) ShallowCopy() *RecoverVolumeOp {
 	if x == nil {
 		return nil
 	}
 	return &RecoverVolumeOp{
 		Name:          x.Name,
 		From:          x.From,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RecoverVolumeOp) clone() *RecoverVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *RecoverVolumeOp) DeepCopy() *RecoverVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RecoverVolumeOp) equal(y *RecoverVolumeOp) bool {
+func (x *RecoverVolumeOp) EqualTo(y *RecoverVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.From == y.From &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VerifyVolumeOp) sizeWire() (n int) {
+func (x *VerifyVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4374,56 +4376,56 @@ func (x *VerifyVolumeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VerifyVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VerifyVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VerifyVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VerifyVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VerifyVolumeOp) shallow() *VerifyVolumeOp {
+func (x *VerifyVolumeOp) ShallowCopy() *VerifyVolumeOp {
 	if x == nil {
 		return nil
 	}
 	return &VerifyVolumeOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VerifyVolumeOp) clone() *VerifyVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *VerifyVolumeOp) DeepCopy() *VerifyVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *VerifyVolumeOp) equal(y *VerifyVolumeOp) bool {
+func (x *VerifyVolumeOp) EqualTo(y *VerifyVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RepairVolumeOp) sizeWire() (n int) {
+func (x *RepairVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4436,64 +4438,64 @@ func (x *RepairVolumeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RepairVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RepairVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.From) > 0 {
-		i = putString(b, i, x.From)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.From)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RepairVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RepairVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.From = r.string()
+			x.From = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RepairVolumeOp) shallow() *RepairVolumeOp {
+func (x *RepairVolumeOp) ShallowCopy() *RepairVolumeOp {
 	if x == nil {
 		return nil
 	}
 	return &RepairVolumeOp{
 		Name:          x.Name,
 		From:          x.From,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RepairVolumeOp) clone() *RepairVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *RepairVolumeOp) DeepCopy() *RepairVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RepairVolumeOp) equal(y *RepairVolumeOp) bool {
+func (x *RepairVolumeOp) EqualTo(y *RepairVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.From == y.From &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RepairCopiesOp) sizeWire() (n int) {
+func (x *RepairCopiesOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4503,48 +4505,48 @@ func (x *RepairCopiesOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RepairCopiesOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RepairCopiesOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Volumes[k])
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Volumes[k])
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RepairCopiesOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RepairCopiesOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Volumes = append(x.Volumes, r.string())
+			x.Volumes = append(x.Volumes, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RepairCopiesOp) shallow() *RepairCopiesOp {
+func (x *RepairCopiesOp) ShallowCopy() *RepairCopiesOp {
 	if x == nil {
 		return nil
 	}
 	return &RepairCopiesOp{
-		Volumes:       cloneList(x.Volumes),
-		unknownFields: cloneList(x.unknownFields),
+		Volumes:       wire.CloneList(x.Volumes),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RepairCopiesOp) clone() *RepairCopiesOp {
-	if x = x.shallow(); x == nil {
+func (x *RepairCopiesOp) DeepCopy() *RepairCopiesOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RepairCopiesOp) equal(y *RepairCopiesOp) bool {
+func (x *RepairCopiesOp) EqualTo(y *RepairCopiesOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -4556,10 +4558,10 @@ func (x *RepairCopiesOp) equal(y *RepairCopiesOp) bool {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteVolumeOp) sizeWire() (n int) {
+func (x *DeleteVolumeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4572,64 +4574,64 @@ func (x *DeleteVolumeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteVolumeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteVolumeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteVolumeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteVolumeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteVolumeOp) shallow() *DeleteVolumeOp {
+func (x *DeleteVolumeOp) ShallowCopy() *DeleteVolumeOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteVolumeOp{
 		Name:          x.Name,
 		Uid:           x.Uid,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteVolumeOp) clone() *DeleteVolumeOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteVolumeOp) DeepCopy() *DeleteVolumeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteVolumeOp) equal(y *DeleteVolumeOp) bool {
+func (x *DeleteVolumeOp) EqualTo(y *DeleteVolumeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CreateSnapshotOp) sizeWire() (n int) {
+func (x *CreateSnapshotOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4642,64 +4644,64 @@ func (x *CreateSnapshotOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CreateSnapshotOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CreateSnapshotOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CreateSnapshotOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CreateSnapshotOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CreateSnapshotOp) shallow() *CreateSnapshotOp {
+func (x *CreateSnapshotOp) ShallowCopy() *CreateSnapshotOp {
 	if x == nil {
 		return nil
 	}
 	return &CreateSnapshotOp{
 		Name:          x.Name,
 		Vm:            x.Vm,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CreateSnapshotOp) clone() *CreateSnapshotOp {
-	if x = x.shallow(); x == nil {
+func (x *CreateSnapshotOp) DeepCopy() *CreateSnapshotOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CreateSnapshotOp) equal(y *CreateSnapshotOp) bool {
+func (x *CreateSnapshotOp) EqualTo(y *CreateSnapshotOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Vm == y.Vm &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteSnapshotOp) sizeWire() (n int) {
+func (x *DeleteSnapshotOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4712,64 +4714,64 @@ func (x *DeleteSnapshotOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteSnapshotOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteSnapshotOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteSnapshotOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteSnapshotOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteSnapshotOp) shallow() *DeleteSnapshotOp {
+func (x *DeleteSnapshotOp) ShallowCopy() *DeleteSnapshotOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteSnapshotOp{
 		Name:          x.Name,
 		Uid:           x.Uid,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteSnapshotOp) clone() *DeleteSnapshotOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteSnapshotOp) DeepCopy() *DeleteSnapshotOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteSnapshotOp) equal(y *DeleteSnapshotOp) bool {
+func (x *DeleteSnapshotOp) EqualTo(y *DeleteSnapshotOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RestoreSnapshotOp) sizeWire() (n int) {
+func (x *RestoreSnapshotOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4779,56 +4781,56 @@ func (x *RestoreSnapshotOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestoreSnapshotOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RestoreSnapshotOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RestoreSnapshotOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RestoreSnapshotOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RestoreSnapshotOp) shallow() *RestoreSnapshotOp {
+func (x *RestoreSnapshotOp) ShallowCopy() *RestoreSnapshotOp {
 	if x == nil {
 		return nil
 	}
 	return &RestoreSnapshotOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RestoreSnapshotOp) clone() *RestoreSnapshotOp {
-	if x = x.shallow(); x == nil {
+func (x *RestoreSnapshotOp) DeepCopy() *RestoreSnapshotOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RestoreSnapshotOp) equal(y *RestoreSnapshotOp) bool {
+func (x *RestoreSnapshotOp) EqualTo(y *RestoreSnapshotOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CloneSnapshotOp) sizeWire() (n int) {
+func (x *CloneSnapshotOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4844,43 +4846,43 @@ func (x *CloneSnapshotOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CloneSnapshotOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CloneSnapshotOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Memory {
-		i = putBool(b, i, x.Memory)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Memory)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CloneSnapshotOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CloneSnapshotOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 24:
-			x.Memory = r.varint() != 0
+			x.Memory = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CloneSnapshotOp) shallow() *CloneSnapshotOp {
+func (x *CloneSnapshotOp) ShallowCopy() *CloneSnapshotOp {
 	if x == nil {
 		return nil
 	}
@@ -4888,28 +4890,28 @@ func (x *CloneSnapshotOp) shallow() *CloneSnapshotOp {
 		Name:          x.Name,
 		Vm:            x.Vm,
 		Memory:        x.Memory,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CloneSnapshotOp) clone() *CloneSnapshotOp {
-	if x = x.shallow(); x == nil {
+func (x *CloneSnapshotOp) DeepCopy() *CloneSnapshotOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CloneSnapshotOp) equal(y *CloneSnapshotOp) bool {
+func (x *CloneSnapshotOp) EqualTo(y *CloneSnapshotOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Vm == y.Vm &&
 		x.Memory == y.Memory &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddSnapshotOp) sizeWire() (n int) {
+func (x *AddSnapshotOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4923,7 +4925,7 @@ func (x *AddSnapshotOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Vm))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.Hypervisor != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
@@ -4934,66 +4936,66 @@ func (x *AddSnapshotOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddSnapshotOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddSnapshotOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Host) > 0 {
-		i = putString(b, i, x.Host)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Host)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AddSnapshotOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddSnapshotOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Host = r.string()
+			x.Host = r.Text()
 		case 26:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 34:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 40:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 50:
-			x.Version = r.string()
+			x.Version = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddSnapshotOp) shallow() *AddSnapshotOp {
+func (x *AddSnapshotOp) ShallowCopy() *AddSnapshotOp {
 	if x == nil {
 		return nil
 	}
@@ -5004,32 +5006,32 @@ func (x *AddSnapshotOp) shallow() *AddSnapshotOp {
 		Spec:          x.Spec,
 		Hypervisor:    x.Hypervisor,
 		Version:       x.Version,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddSnapshotOp) clone() *AddSnapshotOp {
-	if x = x.shallow(); x == nil {
+func (x *AddSnapshotOp) DeepCopy() *AddSnapshotOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
+	x.Spec = x.Spec.DeepCopy()
 	return x
 }
 
-func (x *AddSnapshotOp) equal(y *AddSnapshotOp) bool {
+func (x *AddSnapshotOp) EqualTo(y *AddSnapshotOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Host == y.Host &&
 		x.Vm == y.Vm &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.Hypervisor == y.Hypervisor &&
 		x.Version == y.Version &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SnapshotAddedOp) sizeWire() (n int) {
+func (x *SnapshotAddedOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5040,53 +5042,53 @@ func (x *SnapshotAddedOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Image != nil {
-		n += 1 + protowire.SizeBytes(x.Image.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Image.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SnapshotAddedOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SnapshotAddedOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Image != nil {
 		{
 			end := i
-			i = x.Image.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Image.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SnapshotAddedOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SnapshotAddedOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 26:
-			r.require(x.Image == nil)
-			x.Image = readInto(new(SnapshotImage), r.nested())
+			r.Require(x.Image == nil)
+			x.Image = wire.ReadInto(new(SnapshotImage), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SnapshotAddedOp) shallow() *SnapshotAddedOp {
+func (x *SnapshotAddedOp) ShallowCopy() *SnapshotAddedOp {
 	if x == nil {
 		return nil
 	}
@@ -5094,29 +5096,29 @@ func (x *SnapshotAddedOp) shallow() *SnapshotAddedOp {
 		Name:          x.Name,
 		Uid:           x.Uid,
 		Image:         x.Image,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SnapshotAddedOp) clone() *SnapshotAddedOp {
-	if x = x.shallow(); x == nil {
+func (x *SnapshotAddedOp) DeepCopy() *SnapshotAddedOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Image = x.Image.clone()
+	x.Image = x.Image.DeepCopy()
 	return x
 }
 
-func (x *SnapshotAddedOp) equal(y *SnapshotAddedOp) bool {
+func (x *SnapshotAddedOp) EqualTo(y *SnapshotAddedOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		x.Image.equal(y.Image) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Image.EqualTo(y.Image) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CordonOp) sizeWire() (n int) {
+func (x *CordonOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5129,64 +5131,64 @@ func (x *CordonOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CordonOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CordonOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Cordoned {
-		i = putBool(b, i, x.Cordoned)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Cordoned)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *CordonOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CordonOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Cordoned = r.varint() != 0
+			x.Cordoned = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CordonOp) shallow() *CordonOp {
+func (x *CordonOp) ShallowCopy() *CordonOp {
 	if x == nil {
 		return nil
 	}
 	return &CordonOp{
 		Name:          x.Name,
 		Cordoned:      x.Cordoned,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CordonOp) clone() *CordonOp {
-	if x = x.shallow(); x == nil {
+func (x *CordonOp) DeepCopy() *CordonOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CordonOp) equal(y *CordonOp) bool {
+func (x *CordonOp) EqualTo(y *CordonOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Cordoned == y.Cordoned &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DrainOp) sizeWire() (n int) {
+func (x *DrainOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5202,43 +5204,43 @@ func (x *DrainOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DrainOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DrainOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.StopLocal {
-		i = putBool(b, i, x.StopLocal)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.StopLocal)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Parallel != 0 {
-		i = putVarint(b, i, uint64(x.Parallel))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Parallel))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DrainOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DrainOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Parallel = uint32(r.varint())
+			x.Parallel = uint32(r.Varint())
 		case 24:
-			x.StopLocal = r.varint() != 0
+			x.StopLocal = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DrainOp) shallow() *DrainOp {
+func (x *DrainOp) ShallowCopy() *DrainOp {
 	if x == nil {
 		return nil
 	}
@@ -5246,28 +5248,28 @@ func (x *DrainOp) shallow() *DrainOp {
 		Name:          x.Name,
 		Parallel:      x.Parallel,
 		StopLocal:     x.StopLocal,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DrainOp) clone() *DrainOp {
-	if x = x.shallow(); x == nil {
+func (x *DrainOp) DeepCopy() *DrainOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DrainOp) equal(y *DrainOp) bool {
+func (x *DrainOp) EqualTo(y *DrainOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Parallel == y.Parallel &&
 		x.StopLocal == y.StopLocal &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RestoreNodeOp) sizeWire() (n int) {
+func (x *RestoreNodeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5277,56 +5279,56 @@ func (x *RestoreNodeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestoreNodeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RestoreNodeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RestoreNodeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RestoreNodeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RestoreNodeOp) shallow() *RestoreNodeOp {
+func (x *RestoreNodeOp) ShallowCopy() *RestoreNodeOp {
 	if x == nil {
 		return nil
 	}
 	return &RestoreNodeOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RestoreNodeOp) clone() *RestoreNodeOp {
-	if x = x.shallow(); x == nil {
+func (x *RestoreNodeOp) DeepCopy() *RestoreNodeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RestoreNodeOp) equal(y *RestoreNodeOp) bool {
+func (x *RestoreNodeOp) EqualTo(y *RestoreNodeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddNodeOp) sizeWire() (n int) {
+func (x *AddNodeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5357,73 +5359,73 @@ func (x *AddNodeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddNodeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddNodeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
-		i = putVarint(b, i, 3202)
+		i = wire.PutString(b, i, x.Key)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	for k := len(x.Routes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Routes[k])
-		i = putVarint(b, i, 642)
+		i = wire.PutString(b, i, x.Routes[k])
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.AnyName {
-		i = putBool(b, i, x.AnyName)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.AnyName)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Host {
-		i = putBool(b, i, x.Host)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Host)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Server {
-		i = putBool(b, i, x.Server)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Server)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AddNodeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddNodeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 24:
-			x.Server = r.varint() != 0
+			x.Server = r.Varint() != 0
 		case 32:
-			x.Host = r.varint() != 0
+			x.Host = r.Varint() != 0
 		case 40:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 48:
-			x.AnyName = r.varint() != 0
+			x.AnyName = r.Varint() != 0
 		case 3202:
-			x.Key = r.string()
+			x.Key = r.Text()
 		case 642:
-			x.Routes = append(x.Routes, r.string())
+			x.Routes = append(x.Routes, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddNodeOp) shallow() *AddNodeOp {
+func (x *AddNodeOp) ShallowCopy() *AddNodeOp {
 	if x == nil {
 		return nil
 	}
@@ -5434,20 +5436,20 @@ func (x *AddNodeOp) shallow() *AddNodeOp {
 		Host:          x.Host,
 		Level:         x.Level,
 		AnyName:       x.AnyName,
-		Routes:        cloneList(x.Routes),
+		Routes:        wire.CloneList(x.Routes),
 		Key:           x.Key,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddNodeOp) clone() *AddNodeOp {
-	if x = x.shallow(); x == nil {
+func (x *AddNodeOp) DeepCopy() *AddNodeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *AddNodeOp) equal(y *AddNodeOp) bool {
+func (x *AddNodeOp) EqualTo(y *AddNodeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5466,10 +5468,10 @@ func (x *AddNodeOp) equal(y *AddNodeOp) bool {
 		x.Level == y.Level &&
 		x.AnyName == y.AnyName &&
 		x.Key == y.Key &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RemoveNodeOp) sizeWire() (n int) {
+func (x *RemoveNodeOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5491,55 +5493,55 @@ func (x *RemoveNodeOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RemoveNodeOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RemoveNodeOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Evict {
-		i = putBool(b, i, x.Evict)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Evict)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Off {
-		i = putBool(b, i, x.Off)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Off)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Lost {
-		i = putBool(b, i, x.Lost)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Lost)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RemoveNodeOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RemoveNodeOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Lost = r.varint() != 0
+			x.Lost = r.Varint() != 0
 		case 24:
-			x.Off = r.varint() != 0
+			x.Off = r.Varint() != 0
 		case 32:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 40:
-			x.Evict = r.varint() != 0
+			x.Evict = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RemoveNodeOp) shallow() *RemoveNodeOp {
+func (x *RemoveNodeOp) ShallowCopy() *RemoveNodeOp {
 	if x == nil {
 		return nil
 	}
@@ -5549,18 +5551,18 @@ func (x *RemoveNodeOp) shallow() *RemoveNodeOp {
 		Off:           x.Off,
 		NodeId:        x.NodeId,
 		Evict:         x.Evict,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RemoveNodeOp) clone() *RemoveNodeOp {
-	if x = x.shallow(); x == nil {
+func (x *RemoveNodeOp) DeepCopy() *RemoveNodeOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RemoveNodeOp) equal(y *RemoveNodeOp) bool {
+func (x *RemoveNodeOp) EqualTo(y *RemoveNodeOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5569,10 +5571,10 @@ func (x *RemoveNodeOp) equal(y *RemoveNodeOp) bool {
 		x.Off == y.Off &&
 		x.NodeId == y.NodeId &&
 		x.Evict == y.Evict &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetVoteOp) sizeWire() (n int) {
+func (x *SetVoteOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5585,64 +5587,64 @@ func (x *SetVoteOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetVoteOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetVoteOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Vote {
-		i = putBool(b, i, x.Vote)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Vote)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetVoteOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetVoteOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Vote = r.varint() != 0
+			x.Vote = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetVoteOp) shallow() *SetVoteOp {
+func (x *SetVoteOp) ShallowCopy() *SetVoteOp {
 	if x == nil {
 		return nil
 	}
 	return &SetVoteOp{
 		Name:          x.Name,
 		Vote:          x.Vote,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetVoteOp) clone() *SetVoteOp {
-	if x = x.shallow(); x == nil {
+func (x *SetVoteOp) DeepCopy() *SetVoteOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SetVoteOp) equal(y *SetVoteOp) bool {
+func (x *SetVoteOp) EqualTo(y *SetVoteOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Vote == y.Vote &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AbsenceOp) sizeWire() (n int) {
+func (x *AbsenceOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5655,64 +5657,64 @@ func (x *AbsenceOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AbsenceOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AbsenceOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Absent {
-		i = putBool(b, i, x.Absent)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Absent)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *AbsenceOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AbsenceOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Absent = r.varint() != 0
+			x.Absent = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AbsenceOp) shallow() *AbsenceOp {
+func (x *AbsenceOp) ShallowCopy() *AbsenceOp {
 	if x == nil {
 		return nil
 	}
 	return &AbsenceOp{
 		NodeId:        x.NodeId,
 		Absent:        x.Absent,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AbsenceOp) clone() *AbsenceOp {
-	if x = x.shallow(); x == nil {
+func (x *AbsenceOp) DeepCopy() *AbsenceOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *AbsenceOp) equal(y *AbsenceOp) bool {
+func (x *AbsenceOp) EqualTo(y *AbsenceOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.Absent == y.Absent &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ConfirmOldOffOp) sizeWire() (n int) {
+func (x *ConfirmOldOffOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5726,54 +5728,54 @@ func (x *ConfirmOldOffOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ConfirmOldOffOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ConfirmOldOffOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.NodeIds) > 0 {
 		end := i
 		for k := len(x.NodeIds) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.NodeIds[k]))
+			i = wire.PutVarint(b, i, uint64(x.NodeIds[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ConfirmOldOffOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ConfirmOldOffOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			for r := r.nested(); len(r.b) > 0; {
-				x.NodeIds = append(x.NodeIds, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.NodeIds = append(x.NodeIds, uint64(r.Varint()))
 			}
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ConfirmOldOffOp) shallow() *ConfirmOldOffOp {
+func (x *ConfirmOldOffOp) ShallowCopy() *ConfirmOldOffOp {
 	if x == nil {
 		return nil
 	}
 	return &ConfirmOldOffOp{
-		NodeIds:       cloneList(x.NodeIds),
-		unknownFields: cloneList(x.unknownFields),
+		NodeIds:       wire.CloneList(x.NodeIds),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ConfirmOldOffOp) clone() *ConfirmOldOffOp {
-	if x = x.shallow(); x == nil {
+func (x *ConfirmOldOffOp) DeepCopy() *ConfirmOldOffOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *ConfirmOldOffOp) equal(y *ConfirmOldOffOp) bool {
+func (x *ConfirmOldOffOp) EqualTo(y *ConfirmOldOffOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5785,10 +5787,10 @@ func (x *ConfirmOldOffOp) equal(y *ConfirmOldOffOp) bool {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ConfirmOffOp) sizeWire() (n int) {
+func (x *ConfirmOffOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5801,64 +5803,64 @@ func (x *ConfirmOffOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ConfirmOffOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ConfirmOffOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ConfirmOffOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ConfirmOffOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 16:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ConfirmOffOp) shallow() *ConfirmOffOp {
+func (x *ConfirmOffOp) ShallowCopy() *ConfirmOffOp {
 	if x == nil {
 		return nil
 	}
 	return &ConfirmOffOp{
 		Name:          x.Name,
 		Epoch:         x.Epoch,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ConfirmOffOp) clone() *ConfirmOffOp {
-	if x = x.shallow(); x == nil {
+func (x *ConfirmOffOp) DeepCopy() *ConfirmOffOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *ConfirmOffOp) equal(y *ConfirmOffOp) bool {
+func (x *ConfirmOffOp) EqualTo(y *ConfirmOffOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Epoch == y.Epoch &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostBootOp) sizeWire() (n int) {
+func (x *HostBootOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5872,59 +5874,59 @@ func (x *HostBootOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Epoch))
 	}
 	if x.Facts != nil {
-		n += 1 + protowire.SizeBytes(x.Facts.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Facts.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostBootOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostBootOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Facts != nil {
 		{
 			end := i
-			i = x.Facts.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Facts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *HostBootOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostBootOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 24:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 34:
-			r.require(x.Facts == nil)
-			x.Facts = readInto(new(HostFacts), r.nested())
+			r.Require(x.Facts == nil)
+			x.Facts = wire.ReadInto(new(HostFacts), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostBootOp) shallow() *HostBootOp {
+func (x *HostBootOp) ShallowCopy() *HostBootOp {
 	if x == nil {
 		return nil
 	}
@@ -5933,30 +5935,30 @@ func (x *HostBootOp) shallow() *HostBootOp {
 		BootId:        x.BootId,
 		Epoch:         x.Epoch,
 		Facts:         x.Facts,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostBootOp) clone() *HostBootOp {
-	if x = x.shallow(); x == nil {
+func (x *HostBootOp) DeepCopy() *HostBootOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Facts = x.Facts.clone()
+	x.Facts = x.Facts.DeepCopy()
 	return x
 }
 
-func (x *HostBootOp) equal(y *HostBootOp) bool {
+func (x *HostBootOp) EqualTo(y *HostBootOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.BootId == y.BootId &&
 		x.Epoch == y.Epoch &&
-		x.Facts.equal(y.Facts) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Facts.EqualTo(y.Facts) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostReportOp) sizeWire() (n int) {
+func (x *HostReportOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5970,19 +5972,19 @@ func (x *HostReportOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Epoch))
 	}
 	for _, v := range x.Observations {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Facts != nil {
-		n += 1 + protowire.SizeBytes(x.Facts.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Facts.SizeWire())
 	}
 	for _, v := range x.Prepared {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Network != nil {
-		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
 	}
 	if x.Volumes != nil {
-		n += 2 + protowire.SizeBytes(x.Volumes.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Volumes.SizeWire())
 	}
 	if x.SnapshotsKept != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SnapshotsKept))
@@ -5991,124 +5993,124 @@ func (x *HostReportOp) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	if x.Shutdown != nil {
-		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Shutdown.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostReportOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostReportOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Shutdown != nil {
 		{
 			end := i
-			i = x.Shutdown.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Shutdown.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3442)
+		i = wire.PutVarint(b, i, 3442)
 	}
 	for k := len(x.SnapshotsMissing) - 1; k >= 0; k-- {
-		i = putString(b, i, x.SnapshotsMissing[k])
-		i = putVarint(b, i, 1130)
+		i = wire.PutString(b, i, x.SnapshotsMissing[k])
+		i = wire.PutVarint(b, i, 1130)
 	}
 	if x.SnapshotsKept != 0 {
-		i = putVarint(b, i, uint64(x.SnapshotsKept))
-		i = putVarint(b, i, 1120)
+		i = wire.PutVarint(b, i, uint64(x.SnapshotsKept))
+		i = wire.PutVarint(b, i, 1120)
 	}
 	if x.Volumes != nil {
 		{
 			end := i
-			i = x.Volumes.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 962)
+		i = wire.PutVarint(b, i, 962)
 	}
 	if x.Network != nil {
 		{
 			end := i
-			i = x.Network.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Network.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	for k := len(x.Prepared) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Prepared[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Prepared[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Facts != nil {
 		{
 			end := i
-			i = x.Facts.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Facts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Observations) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Observations[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Observations[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *HostReportOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostReportOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 24:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 34:
-			x.Observations = append(x.Observations, readInto(new(Observation), r.nested()))
+			x.Observations = append(x.Observations, wire.ReadInto(new(Observation), r.Nested()))
 		case 42:
-			r.require(x.Facts == nil)
-			x.Facts = readInto(new(HostFacts), r.nested())
+			r.Require(x.Facts == nil)
+			x.Facts = wire.ReadInto(new(HostFacts), r.Nested())
 		case 50:
-			x.Prepared = append(x.Prepared, readInto(new(Prepared), r.nested()))
+			x.Prepared = append(x.Prepared, wire.ReadInto(new(Prepared), r.Nested()))
 		case 962:
-			r.require(x.Volumes == nil)
-			x.Volumes = readInto(new(VolumeNews), r.nested())
+			r.Require(x.Volumes == nil)
+			x.Volumes = wire.ReadInto(new(VolumeNews), r.Nested())
 		case 1120:
-			x.SnapshotsKept = uint64(r.varint())
+			x.SnapshotsKept = uint64(r.Varint())
 		case 1130:
-			x.SnapshotsMissing = append(x.SnapshotsMissing, r.string())
+			x.SnapshotsMissing = append(x.SnapshotsMissing, r.Text())
 		case 3442:
-			r.require(x.Shutdown == nil)
-			x.Shutdown = readInto(new(Shutdown), r.nested())
+			r.Require(x.Shutdown == nil)
+			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
 		case 642:
-			r.require(x.Network == nil)
-			x.Network = readInto(new(HostNetwork), r.nested())
+			r.Require(x.Network == nil)
+			x.Network = wire.ReadInto(new(HostNetwork), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostReportOp) shallow() *HostReportOp {
+func (x *HostReportOp) ShallowCopy() *HostReportOp {
 	if x == nil {
 		return nil
 	}
@@ -6116,36 +6118,36 @@ func (x *HostReportOp) shallow() *HostReportOp {
 		NodeId:           x.NodeId,
 		BootId:           x.BootId,
 		Epoch:            x.Epoch,
-		Observations:     cloneList(x.Observations),
+		Observations:     wire.CloneList(x.Observations),
 		Facts:            x.Facts,
-		Prepared:         cloneList(x.Prepared),
+		Prepared:         wire.CloneList(x.Prepared),
 		Network:          x.Network,
 		Volumes:          x.Volumes,
 		SnapshotsKept:    x.SnapshotsKept,
-		SnapshotsMissing: cloneList(x.SnapshotsMissing),
+		SnapshotsMissing: wire.CloneList(x.SnapshotsMissing),
 		Shutdown:         x.Shutdown,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostReportOp) clone() *HostReportOp {
-	if x = x.shallow(); x == nil {
+func (x *HostReportOp) DeepCopy() *HostReportOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Observations {
-		x.Observations[i] = v.clone()
+		x.Observations[i] = v.DeepCopy()
 	}
-	x.Facts = x.Facts.clone()
+	x.Facts = x.Facts.DeepCopy()
 	for i, v := range x.Prepared {
-		x.Prepared[i] = v.clone()
+		x.Prepared[i] = v.DeepCopy()
 	}
-	x.Network = x.Network.clone()
-	x.Volumes = x.Volumes.clone()
-	x.Shutdown = x.Shutdown.clone()
+	x.Network = x.Network.DeepCopy()
+	x.Volumes = x.Volumes.DeepCopy()
+	x.Shutdown = x.Shutdown.DeepCopy()
 	return x
 }
 
-func (x *HostReportOp) equal(y *HostReportOp) bool {
+func (x *HostReportOp) EqualTo(y *HostReportOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -6153,7 +6155,7 @@ func (x *HostReportOp) equal(y *HostReportOp) bool {
 		return false
 	}
 	for i, v := range x.Observations {
-		if !(v.equal(y.Observations[i])) {
+		if !(v.EqualTo(y.Observations[i])) {
 			return false
 		}
 	}
@@ -6161,7 +6163,7 @@ func (x *HostReportOp) equal(y *HostReportOp) bool {
 		return false
 	}
 	for i, v := range x.Prepared {
-		if !(v.equal(y.Prepared[i])) {
+		if !(v.EqualTo(y.Prepared[i])) {
 			return false
 		}
 	}
@@ -6176,15 +6178,15 @@ func (x *HostReportOp) equal(y *HostReportOp) bool {
 	return x.NodeId == y.NodeId &&
 		x.BootId == y.BootId &&
 		x.Epoch == y.Epoch &&
-		x.Facts.equal(y.Facts) &&
-		x.Network.equal(y.Network) &&
-		x.Volumes.equal(y.Volumes) &&
+		x.Facts.EqualTo(y.Facts) &&
+		x.Network.EqualTo(y.Network) &&
+		x.Volumes.EqualTo(y.Volumes) &&
 		x.SnapshotsKept == y.SnapshotsKept &&
-		x.Shutdown.equal(y.Shutdown) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Shutdown.EqualTo(y.Shutdown) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Prepared) sizeWire() (n int) {
+func (x *Prepared) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6197,64 +6199,64 @@ func (x *Prepared) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Prepared) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Prepared) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.StorePath) > 0 {
-		i = putString(b, i, x.StorePath)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.StorePath)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Prepared) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Prepared) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.StorePath = r.string()
+			x.StorePath = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Prepared) shallow() *Prepared {
+func (x *Prepared) ShallowCopy() *Prepared {
 	if x == nil {
 		return nil
 	}
 	return &Prepared{
 		Uid:           x.Uid,
 		StorePath:     x.StorePath,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Prepared) clone() *Prepared {
-	if x = x.shallow(); x == nil {
+func (x *Prepared) DeepCopy() *Prepared {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Prepared) equal(y *Prepared) bool {
+func (x *Prepared) EqualTo(y *Prepared) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Uid == y.Uid &&
 		x.StorePath == y.StorePath &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Observation) sizeWire() (n int) {
+func (x *Observation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6262,7 +6264,7 @@ func (x *Observation) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.Attempt != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Attempt))
@@ -6304,7 +6306,7 @@ func (x *Observation) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.BuildMessage))
 	}
 	if x.Runner != nil {
-		n += 2 + protowire.SizeBytes(x.Runner.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Runner.SizeWire())
 	}
 	if x.LeaseMs != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LeaseMs))
@@ -6316,16 +6318,16 @@ func (x *Observation) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(x.HealthMessage))
 	}
 	if x.Boot != nil {
-		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Boot.SizeWire())
 	}
 	if x.LastFailure != nil {
-		n += 2 + protowire.SizeBytes(x.LastFailure.sizeWire())
+		n += 2 + protowire.SizeBytes(x.LastFailure.SizeWire())
 	}
 	if x.Migration != nil {
-		n += 2 + protowire.SizeBytes(x.Migration.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Migration.SizeWire())
 	}
 	for _, v := range x.Snapshots {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Restored != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Restored))
@@ -6360,252 +6362,252 @@ func (x *Observation) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Observation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Observation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Replica != 0 {
-		i = putVarint(b, i, uint64(x.Replica))
-		i = putVarint(b, i, 5680)
+		i = wire.PutVarint(b, i, uint64(x.Replica))
+		i = wire.PutVarint(b, i, 5680)
 	}
 	if x.Finished {
-		i = putBool(b, i, x.Finished)
-		i = putVarint(b, i, 1960)
+		i = wire.PutBool(b, i, x.Finished)
+		i = wire.PutVarint(b, i, 1960)
 	}
 	if x.NeverRun {
-		i = putBool(b, i, x.NeverRun)
-		i = putVarint(b, i, 1920)
+		i = wire.PutBool(b, i, x.NeverRun)
+		i = wire.PutVarint(b, i, 1920)
 	}
 	for k := len(x.MissingDisks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.MissingDisks[k])
-		i = putVarint(b, i, 1610)
+		i = wire.PutString(b, i, x.MissingDisks[k])
+		i = wire.PutVarint(b, i, 1610)
 	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Disks[k])
-		i = putVarint(b, i, 1602)
+		i = wire.PutString(b, i, x.Disks[k])
+		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.FromTemplate {
-		i = putBool(b, i, x.FromTemplate)
-		i = putVarint(b, i, 1440)
+		i = wire.PutBool(b, i, x.FromTemplate)
+		i = wire.PutVarint(b, i, 1440)
 	}
 	if len(x.MemoryMessage) > 0 {
-		i = putString(b, i, x.MemoryMessage)
-		i = putVarint(b, i, 1298)
+		i = wire.PutString(b, i, x.MemoryMessage)
+		i = wire.PutVarint(b, i, 1298)
 	}
 	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 1288)
+		i = wire.PutVarint(b, i, uint64(x.MemoryMib))
+		i = wire.PutVarint(b, i, 1288)
 	}
 	if x.BootedMemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.BootedMemoryMib))
-		i = putVarint(b, i, 1280)
+		i = wire.PutVarint(b, i, uint64(x.BootedMemoryMib))
+		i = wire.PutVarint(b, i, 1280)
 	}
 	if x.Restored != 0 {
-		i = putVarint(b, i, uint64(x.Restored))
-		i = putVarint(b, i, 1128)
+		i = wire.PutVarint(b, i, uint64(x.Restored))
+		i = wire.PutVarint(b, i, 1128)
 	}
 	for k := len(x.Snapshots) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Snapshots[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Snapshots[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1122)
+		i = wire.PutVarint(b, i, 1122)
 	}
 	if x.Migration != nil {
 		{
 			end := i
-			i = x.Migration.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Migration.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 802)
+		i = wire.PutVarint(b, i, 802)
 	}
 	if x.LastFailure != nil {
 		{
 			end := i
-			i = x.LastFailure.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.LastFailure.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 562)
+		i = wire.PutVarint(b, i, 562)
 	}
 	if x.Boot != nil {
 		{
 			end := i
-			i = x.Boot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Boot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 498)
+		i = wire.PutVarint(b, i, 498)
 	}
 	if len(x.HealthMessage) > 0 {
-		i = putString(b, i, x.HealthMessage)
-		i = putVarint(b, i, 490)
+		i = wire.PutString(b, i, x.HealthMessage)
+		i = wire.PutVarint(b, i, 490)
 	}
 	if x.Health != 0 {
-		i = putVarint(b, i, uint64(x.Health))
-		i = putVarint(b, i, 480)
+		i = wire.PutVarint(b, i, uint64(x.Health))
+		i = wire.PutVarint(b, i, 480)
 	}
 	if x.LeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LeaseMs))
-		i = putVarint(b, i, 136)
+		i = wire.PutVarint(b, i, uint64(x.LeaseMs))
+		i = wire.PutVarint(b, i, 136)
 	}
 	if x.Runner != nil {
 		{
 			end := i
-			i = x.Runner.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 130)
+		i = wire.PutVarint(b, i, 130)
 	}
 	if len(x.BuildMessage) > 0 {
-		i = putString(b, i, x.BuildMessage)
-		i = putVarint(b, i, 122)
+		i = wire.PutString(b, i, x.BuildMessage)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.BuiltGeneration != 0 {
-		i = putVarint(b, i, uint64(x.BuiltGeneration))
-		i = putVarint(b, i, 112)
+		i = wire.PutVarint(b, i, uint64(x.BuiltGeneration))
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 104)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 104)
 	}
 	if x.AssignmentRevision != 0 {
-		i = putVarint(b, i, uint64(x.AssignmentRevision))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.AssignmentRevision))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if x.Removed {
-		i = putBool(b, i, x.Removed)
-		i = putVarint(b, i, 88)
+		i = wire.PutBool(b, i, x.Removed)
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Lease != 0 {
-		i = putVarint(b, i, uint64(x.Lease))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Lease))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Failures != 0 {
-		i = putVarint(b, i, uint64(x.Failures))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Failures))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.ExitCode != 0 {
-		i = putVarint(b, i, uint64(x.ExitCode))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.ExitCode))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Reason) > 0 {
-		i = putString(b, i, x.Reason)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Phase != 0 {
-		i = putVarint(b, i, uint64(x.Phase))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Phase))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Observation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Observation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 24:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 32:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 40:
-			x.Phase = Phase(r.varint())
+			x.Phase = Phase(r.Varint())
 		case 50:
-			x.Reason = r.string()
+			x.Reason = r.Text()
 		case 58:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 64:
-			x.ExitCode = int32(r.varint())
+			x.ExitCode = int32(r.Varint())
 		case 72:
-			x.Failures = uint32(r.varint())
+			x.Failures = uint32(r.Varint())
 		case 80:
-			x.Lease = LeaseClass(r.varint())
+			x.Lease = LeaseClass(r.Varint())
 		case 88:
-			x.Removed = r.varint() != 0
+			x.Removed = r.Varint() != 0
 		case 96:
-			x.AssignmentRevision = uint64(r.varint())
+			x.AssignmentRevision = uint64(r.Varint())
 		case 104:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 112:
-			x.BuiltGeneration = uint32(r.varint())
+			x.BuiltGeneration = uint32(r.Varint())
 		case 122:
-			x.BuildMessage = r.string()
+			x.BuildMessage = r.Text()
 		case 130:
-			r.require(x.Runner == nil)
-			x.Runner = readInto(new(Runner), r.nested())
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 136:
-			x.LeaseMs = uint32(r.varint())
+			x.LeaseMs = uint32(r.Varint())
 		case 480:
-			x.Health = HealthState(r.varint())
+			x.Health = HealthState(r.Varint())
 		case 490:
-			x.HealthMessage = r.string()
+			x.HealthMessage = r.Text()
 		case 498:
-			r.require(x.Boot == nil)
-			x.Boot = readInto(new(BootReport), r.nested())
+			r.Require(x.Boot == nil)
+			x.Boot = wire.ReadInto(new(BootReport), r.Nested())
 		case 1122:
-			x.Snapshots = append(x.Snapshots, readInto(new(SnapshotResult), r.nested()))
+			x.Snapshots = append(x.Snapshots, wire.ReadInto(new(SnapshotResult), r.Nested()))
 		case 1128:
-			x.Restored = uint64(r.varint())
+			x.Restored = uint64(r.Varint())
 		case 1280:
-			x.BootedMemoryMib = uint64(r.varint())
+			x.BootedMemoryMib = uint64(r.Varint())
 		case 1288:
-			x.MemoryMib = uint64(r.varint())
+			x.MemoryMib = uint64(r.Varint())
 		case 1298:
-			x.MemoryMessage = r.string()
+			x.MemoryMessage = r.Text()
 		case 1440:
-			x.FromTemplate = r.varint() != 0
+			x.FromTemplate = r.Varint() != 0
 		case 562:
-			r.require(x.LastFailure == nil)
-			x.LastFailure = readInto(new(Failure), r.nested())
+			r.Require(x.LastFailure == nil)
+			x.LastFailure = wire.ReadInto(new(Failure), r.Nested())
 		case 802:
-			r.require(x.Migration == nil)
-			x.Migration = readInto(new(MigrationReport), r.nested())
+			r.Require(x.Migration == nil)
+			x.Migration = wire.ReadInto(new(MigrationReport), r.Nested())
 		case 1602:
-			x.Disks = append(x.Disks, r.string())
+			x.Disks = append(x.Disks, r.Text())
 		case 1610:
-			x.MissingDisks = append(x.MissingDisks, r.string())
+			x.MissingDisks = append(x.MissingDisks, r.Text())
 		case 1920:
-			x.NeverRun = r.varint() != 0
+			x.NeverRun = r.Varint() != 0
 		case 1960:
-			x.Finished = r.varint() != 0
+			x.Finished = r.Varint() != 0
 		case 5680:
-			x.Replica = ReplicaState(r.varint())
+			x.Replica = ReplicaState(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Observation) shallow() *Observation {
+func (x *Observation) ShallowCopy() *Observation {
 	if x == nil {
 		return nil
 	}
@@ -6632,37 +6634,37 @@ func (x *Observation) shallow() *Observation {
 		Boot:               x.Boot,
 		LastFailure:        x.LastFailure,
 		Migration:          x.Migration,
-		Snapshots:          cloneList(x.Snapshots),
+		Snapshots:          wire.CloneList(x.Snapshots),
 		Restored:           x.Restored,
 		BootedMemoryMib:    x.BootedMemoryMib,
 		MemoryMib:          x.MemoryMib,
 		MemoryMessage:      x.MemoryMessage,
 		FromTemplate:       x.FromTemplate,
-		Disks:              cloneList(x.Disks),
-		MissingDisks:       cloneList(x.MissingDisks),
+		Disks:              wire.CloneList(x.Disks),
+		MissingDisks:       wire.CloneList(x.MissingDisks),
 		NeverRun:           x.NeverRun,
 		Finished:           x.Finished,
 		Replica:            x.Replica,
-		unknownFields:      cloneList(x.unknownFields),
+		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Observation) clone() *Observation {
-	if x = x.shallow(); x == nil {
+func (x *Observation) DeepCopy() *Observation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
-	x.Runner = x.Runner.clone()
-	x.Boot = x.Boot.clone()
-	x.LastFailure = x.LastFailure.clone()
-	x.Migration = x.Migration.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
+	x.Runner = x.Runner.DeepCopy()
+	x.Boot = x.Boot.DeepCopy()
+	x.LastFailure = x.LastFailure.DeepCopy()
+	x.Migration = x.Migration.DeepCopy()
 	for i, v := range x.Snapshots {
-		x.Snapshots[i] = v.clone()
+		x.Snapshots[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Observation) equal(y *Observation) bool {
+func (x *Observation) EqualTo(y *Observation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -6670,7 +6672,7 @@ func (x *Observation) equal(y *Observation) bool {
 		return false
 	}
 	for i, v := range x.Snapshots {
-		if !(v.equal(y.Snapshots[i])) {
+		if !(v.EqualTo(y.Snapshots[i])) {
 			return false
 		}
 	}
@@ -6691,7 +6693,7 @@ func (x *Observation) equal(y *Observation) bool {
 		}
 	}
 	return x.Uid == y.Uid &&
-		x.Incarnation.equal(y.Incarnation) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
 		x.Attempt == y.Attempt &&
 		x.Sequence == y.Sequence &&
 		x.Phase == y.Phase &&
@@ -6705,13 +6707,13 @@ func (x *Observation) equal(y *Observation) bool {
 		x.SpecGeneration == y.SpecGeneration &&
 		x.BuiltGeneration == y.BuiltGeneration &&
 		x.BuildMessage == y.BuildMessage &&
-		x.Runner.equal(y.Runner) &&
+		x.Runner.EqualTo(y.Runner) &&
 		x.LeaseMs == y.LeaseMs &&
 		x.Health == y.Health &&
 		x.HealthMessage == y.HealthMessage &&
-		x.Boot.equal(y.Boot) &&
-		x.LastFailure.equal(y.LastFailure) &&
-		x.Migration.equal(y.Migration) &&
+		x.Boot.EqualTo(y.Boot) &&
+		x.LastFailure.EqualTo(y.LastFailure) &&
+		x.Migration.EqualTo(y.Migration) &&
 		x.Restored == y.Restored &&
 		x.BootedMemoryMib == y.BootedMemoryMib &&
 		x.MemoryMib == y.MemoryMib &&
@@ -6720,10 +6722,10 @@ func (x *Observation) equal(y *Observation) bool {
 		x.NeverRun == y.NeverRun &&
 		x.Finished == y.Finished &&
 		x.Replica == y.Replica &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *MigrationReport) sizeWire() (n int) {
+func (x *MigrationReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6737,59 +6739,59 @@ func (x *MigrationReport) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Message))
 	}
 	if x.Progress != nil {
-		n += 1 + protowire.SizeBytes(x.Progress.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Progress.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MigrationReport) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MigrationReport) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Progress != nil {
 		{
 			end := i
-			i = x.Progress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Progress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Step != 0 {
-		i = putVarint(b, i, uint64(x.Step))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Step))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *MigrationReport) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *MigrationReport) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 16:
-			x.Step = MigrationStep(r.varint())
+			x.Step = MigrationStep(r.Varint())
 		case 26:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 34:
-			r.require(x.Progress == nil)
-			x.Progress = readInto(new(MigrationProgress), r.nested())
+			r.Require(x.Progress == nil)
+			x.Progress = wire.ReadInto(new(MigrationProgress), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *MigrationReport) shallow() *MigrationReport {
+func (x *MigrationReport) ShallowCopy() *MigrationReport {
 	if x == nil {
 		return nil
 	}
@@ -6798,30 +6800,30 @@ func (x *MigrationReport) shallow() *MigrationReport {
 		Step:          x.Step,
 		Message:       x.Message,
 		Progress:      x.Progress,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *MigrationReport) clone() *MigrationReport {
-	if x = x.shallow(); x == nil {
+func (x *MigrationReport) DeepCopy() *MigrationReport {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Progress = x.Progress.clone()
+	x.Progress = x.Progress.DeepCopy()
 	return x
 }
 
-func (x *MigrationReport) equal(y *MigrationReport) bool {
+func (x *MigrationReport) EqualTo(y *MigrationReport) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Id == y.Id &&
 		x.Step == y.Step &&
 		x.Message == y.Message &&
-		x.Progress.equal(y.Progress) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Progress.EqualTo(y.Progress) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SuspectOp) sizeWire() (n int) {
+func (x *SuspectOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6846,61 +6848,61 @@ func (x *SuspectOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SuspectOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SuspectOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.UnknownOutage {
-		i = putBool(b, i, x.UnknownOutage)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.UnknownOutage)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.OutageNs != 0 {
-		i = putVarint(b, i, uint64(x.OutageNs))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.OutageNs))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Lapsed {
-		i = putBool(b, i, x.Lapsed)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Lapsed)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Suspect {
-		i = putBool(b, i, x.Suspect)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Suspect)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *SuspectOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SuspectOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 24:
-			x.Suspect = r.varint() != 0
+			x.Suspect = r.Varint() != 0
 		case 32:
-			x.Lapsed = r.varint() != 0
+			x.Lapsed = r.Varint() != 0
 		case 40:
-			x.OutageNs = int64(r.varint())
+			x.OutageNs = int64(r.Varint())
 		case 48:
-			x.UnknownOutage = r.varint() != 0
+			x.UnknownOutage = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SuspectOp) shallow() *SuspectOp {
+func (x *SuspectOp) ShallowCopy() *SuspectOp {
 	if x == nil {
 		return nil
 	}
@@ -6911,18 +6913,18 @@ func (x *SuspectOp) shallow() *SuspectOp {
 		Lapsed:        x.Lapsed,
 		OutageNs:      x.OutageNs,
 		UnknownOutage: x.UnknownOutage,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SuspectOp) clone() *SuspectOp {
-	if x = x.shallow(); x == nil {
+func (x *SuspectOp) DeepCopy() *SuspectOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SuspectOp) equal(y *SuspectOp) bool {
+func (x *SuspectOp) EqualTo(y *SuspectOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -6932,10 +6934,10 @@ func (x *SuspectOp) equal(y *SuspectOp) bool {
 		x.Lapsed == y.Lapsed &&
 		x.OutageNs == y.OutageNs &&
 		x.UnknownOutage == y.UnknownOutage &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CloneOp) sizeWire() (n int) {
+func (x *CloneOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6951,43 +6953,43 @@ func (x *CloneOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CloneOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CloneOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *CloneOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CloneOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 24:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CloneOp) shallow() *CloneOp {
+func (x *CloneOp) ShallowCopy() *CloneOp {
 	if x == nil {
 		return nil
 	}
@@ -6995,28 +6997,28 @@ func (x *CloneOp) shallow() *CloneOp {
 		NodeId:        x.NodeId,
 		BootId:        x.BootId,
 		Epoch:         x.Epoch,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CloneOp) clone() *CloneOp {
-	if x = x.shallow(); x == nil {
+func (x *CloneOp) DeepCopy() *CloneOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CloneOp) equal(y *CloneOp) bool {
+func (x *CloneOp) EqualTo(y *CloneOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.NodeId == y.NodeId &&
 		x.BootId == y.BootId &&
 		x.Epoch == y.Epoch &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FenceOp) sizeWire() (n int) {
+func (x *FenceOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7041,61 +7043,61 @@ func (x *FenceOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FenceOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FenceOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Off {
-		i = putBool(b, i, x.Off)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Off)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.WaitedNs != 0 {
-		i = putVarint(b, i, uint64(x.WaitedNs))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.WaitedNs))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Long {
-		i = putBool(b, i, x.Long)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Long)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Term != 0 {
-		i = putVarint(b, i, uint64(x.Term))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Term))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *FenceOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FenceOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 24:
-			x.Term = uint64(r.varint())
+			x.Term = uint64(r.Varint())
 		case 32:
-			x.Long = r.varint() != 0
+			x.Long = r.Varint() != 0
 		case 40:
-			x.WaitedNs = int64(r.varint())
+			x.WaitedNs = int64(r.Varint())
 		case 48:
-			x.Off = r.varint() != 0
+			x.Off = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FenceOp) shallow() *FenceOp {
+func (x *FenceOp) ShallowCopy() *FenceOp {
 	if x == nil {
 		return nil
 	}
@@ -7106,18 +7108,18 @@ func (x *FenceOp) shallow() *FenceOp {
 		Long:          x.Long,
 		WaitedNs:      x.WaitedNs,
 		Off:           x.Off,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FenceOp) clone() *FenceOp {
-	if x = x.shallow(); x == nil {
+func (x *FenceOp) DeepCopy() *FenceOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *FenceOp) equal(y *FenceOp) bool {
+func (x *FenceOp) EqualTo(y *FenceOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7127,10 +7129,10 @@ func (x *FenceOp) equal(y *FenceOp) bool {
 		x.Long == y.Long &&
 		x.WaitedNs == y.WaitedNs &&
 		x.Off == y.Off &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AnnounceOp) sizeWire() (n int) {
+func (x *AnnounceOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7152,55 +7154,55 @@ func (x *AnnounceOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AnnounceOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AnnounceOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.DiskBytes != 0 {
-		i = putVarint(b, i, uint64(x.DiskBytes))
-		i = putVarint(b, i, 1760)
+		i = wire.PutVarint(b, i, uint64(x.DiskBytes))
+		i = wire.PutVarint(b, i, 1760)
 	}
 	if x.Gone {
-		i = putBool(b, i, x.Gone)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Gone)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Size != 0 {
-		i = putVarint(b, i, uint64(x.Size))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Size))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Digest)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AnnounceOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AnnounceOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Digest = r.string()
+			x.Digest = r.Text()
 		case 16:
-			x.Size = uint64(r.varint())
+			x.Size = uint64(r.Varint())
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 32:
-			x.Gone = r.varint() != 0
+			x.Gone = r.Varint() != 0
 		case 1760:
-			x.DiskBytes = uint64(r.varint())
+			x.DiskBytes = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AnnounceOp) shallow() *AnnounceOp {
+func (x *AnnounceOp) ShallowCopy() *AnnounceOp {
 	if x == nil {
 		return nil
 	}
@@ -7210,18 +7212,18 @@ func (x *AnnounceOp) shallow() *AnnounceOp {
 		NodeId:        x.NodeId,
 		Gone:          x.Gone,
 		DiskBytes:     x.DiskBytes,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AnnounceOp) clone() *AnnounceOp {
-	if x = x.shallow(); x == nil {
+func (x *AnnounceOp) DeepCopy() *AnnounceOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *AnnounceOp) equal(y *AnnounceOp) bool {
+func (x *AnnounceOp) EqualTo(y *AnnounceOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7230,10 +7232,10 @@ func (x *AnnounceOp) equal(y *AnnounceOp) bool {
 		x.NodeId == y.NodeId &&
 		x.Gone == y.Gone &&
 		x.DiskBytes == y.DiskBytes &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *TagOp) sizeWire() (n int) {
+func (x *TagOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7246,64 +7248,64 @@ func (x *TagOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *TagOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *TagOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Digest)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *TagOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *TagOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Digest = r.string()
+			x.Digest = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *TagOp) shallow() *TagOp {
+func (x *TagOp) ShallowCopy() *TagOp {
 	if x == nil {
 		return nil
 	}
 	return &TagOp{
 		Digest:        x.Digest,
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *TagOp) clone() *TagOp {
-	if x = x.shallow(); x == nil {
+func (x *TagOp) DeepCopy() *TagOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *TagOp) equal(y *TagOp) bool {
+func (x *TagOp) EqualTo(y *TagOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Digest == y.Digest &&
 		x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AddContainerOp) sizeWire() (n int) {
+func (x *AddContainerOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7311,75 +7313,75 @@ func (x *AddContainerOp) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Digest))
 	}
 	if x.Container != nil {
-		n += 1 + protowire.SizeBytes(x.Container.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Container.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AddContainerOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddContainerOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Container != nil {
 		{
 			end := i
-			i = x.Container.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Container.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Digest)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AddContainerOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AddContainerOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Digest = r.string()
+			x.Digest = r.Text()
 		case 18:
-			r.require(x.Container == nil)
-			x.Container = readInto(new(ContainerConfig), r.nested())
+			r.Require(x.Container == nil)
+			x.Container = wire.ReadInto(new(ContainerConfig), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AddContainerOp) shallow() *AddContainerOp {
+func (x *AddContainerOp) ShallowCopy() *AddContainerOp {
 	if x == nil {
 		return nil
 	}
 	return &AddContainerOp{
 		Digest:        x.Digest,
 		Container:     x.Container,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AddContainerOp) clone() *AddContainerOp {
-	if x = x.shallow(); x == nil {
+func (x *AddContainerOp) DeepCopy() *AddContainerOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Container = x.Container.clone()
+	x.Container = x.Container.DeepCopy()
 	return x
 }
 
-func (x *AddContainerOp) equal(y *AddContainerOp) bool {
+func (x *AddContainerOp) EqualTo(y *AddContainerOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Digest == y.Digest &&
-		x.Container.equal(y.Container) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Container.EqualTo(y.Container) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteImageOp) sizeWire() (n int) {
+func (x *DeleteImageOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7389,217 +7391,217 @@ func (x *DeleteImageOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteImageOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteImageOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteImageOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteImageOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteImageOp) shallow() *DeleteImageOp {
+func (x *DeleteImageOp) ShallowCopy() *DeleteImageOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteImageOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteImageOp) clone() *DeleteImageOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteImageOp) DeepCopy() *DeleteImageOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteImageOp) equal(y *DeleteImageOp) bool {
+func (x *DeleteImageOp) EqualTo(y *DeleteImageOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetKernelOp) sizeWire() (n int) {
+func (x *SetKernelOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Kernel != nil {
-		n += 1 + protowire.SizeBytes(x.Kernel.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Kernel.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetKernelOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetKernelOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Kernel != nil {
 		{
 			end := i
-			i = x.Kernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Kernel.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetKernelOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetKernelOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Kernel == nil)
-			x.Kernel = readInto(new(GuestKernel), r.nested())
+			r.Require(x.Kernel == nil)
+			x.Kernel = wire.ReadInto(new(GuestKernel), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetKernelOp) shallow() *SetKernelOp {
+func (x *SetKernelOp) ShallowCopy() *SetKernelOp {
 	if x == nil {
 		return nil
 	}
 	return &SetKernelOp{
 		Kernel:        x.Kernel,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetKernelOp) clone() *SetKernelOp {
-	if x = x.shallow(); x == nil {
+func (x *SetKernelOp) DeepCopy() *SetKernelOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Kernel = x.Kernel.clone()
+	x.Kernel = x.Kernel.DeepCopy()
 	return x
 }
 
-func (x *SetKernelOp) equal(y *SetKernelOp) bool {
+func (x *SetKernelOp) EqualTo(y *SetKernelOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Kernel.equal(y.Kernel) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.Kernel.EqualTo(y.Kernel) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *CollectOp) sizeWire() (n int) {
+func (x *CollectOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CollectOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CollectOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	return i
 }
 
-func (x *CollectOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *CollectOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *CollectOp) shallow() *CollectOp {
+func (x *CollectOp) ShallowCopy() *CollectOp {
 	if x == nil {
 		return nil
 	}
 	return &CollectOp{
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *CollectOp) clone() *CollectOp {
-	if x = x.shallow(); x == nil {
+func (x *CollectOp) DeepCopy() *CollectOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *CollectOp) equal(y *CollectOp) bool {
+func (x *CollectOp) EqualTo(y *CollectOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PlaceOp) sizeWire() (n int) {
+func (x *PlaceOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PlaceOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PlaceOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	return i
 }
 
-func (x *PlaceOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PlaceOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PlaceOp) shallow() *PlaceOp {
+func (x *PlaceOp) ShallowCopy() *PlaceOp {
 	if x == nil {
 		return nil
 	}
 	return &PlaceOp{
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PlaceOp) clone() *PlaceOp {
-	if x = x.shallow(); x == nil {
+func (x *PlaceOp) DeepCopy() *PlaceOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *PlaceOp) equal(y *PlaceOp) bool {
+func (x *PlaceOp) EqualTo(y *PlaceOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Error) sizeWire() (n int) {
+func (x *Error) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7624,61 +7626,61 @@ func (x *Error) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Error) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Error) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Args) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Args[k])
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Args[k])
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.Reason) > 0 {
-		i = putString(b, i, x.Reason)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Field) > 0 {
-		i = putString(b, i, x.Field)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Field)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Advice) > 0 {
-		i = putString(b, i, x.Advice)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Advice)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Code != 0 {
-		i = putVarint(b, i, uint64(x.Code))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Code))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Error) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Error) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Code = ErrorCode(r.varint())
+			x.Code = ErrorCode(r.Varint())
 		case 18:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 26:
-			x.Advice = r.string()
+			x.Advice = r.Text()
 		case 34:
-			x.Field = r.string()
+			x.Field = r.Text()
 		case 42:
-			x.Reason = r.string()
+			x.Reason = r.Text()
 		case 50:
-			x.Args = append(x.Args, r.string())
+			x.Args = append(x.Args, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Error) shallow() *Error {
+func (x *Error) ShallowCopy() *Error {
 	if x == nil {
 		return nil
 	}
@@ -7688,19 +7690,19 @@ func (x *Error) shallow() *Error {
 		Advice:        x.Advice,
 		Field:         x.Field,
 		Reason:        x.Reason,
-		Args:          cloneList(x.Args),
-		unknownFields: cloneList(x.unknownFields),
+		Args:          wire.CloneList(x.Args),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Error) clone() *Error {
-	if x = x.shallow(); x == nil {
+func (x *Error) DeepCopy() *Error {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Error) equal(y *Error) bool {
+func (x *Error) EqualTo(y *Error) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7717,218 +7719,218 @@ func (x *Error) equal(y *Error) bool {
 		x.Advice == y.Advice &&
 		x.Field == y.Field &&
 		x.Reason == y.Reason &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Response) sizeWire() (n int) {
+func (x *Response) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Error != nil {
-		n += 1 + protowire.SizeBytes(x.Error.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Error.SizeWire())
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	switch o := x.Result.(type) {
 	case *Response_Vm:
-		n += 1 + protowire.SizeBytes(o.Vm.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Vm.SizeWire())
 	case *Response_Node:
-		n += 1 + protowire.SizeBytes(o.Node.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Node.SizeWire())
 	case *Response_Artifact:
-		n += 1 + protowire.SizeBytes(o.Artifact.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Artifact.SizeWire())
 	case *Response_Settings:
-		n += 1 + protowire.SizeBytes(o.Settings.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Settings.SizeWire())
 	case *Response_Network:
-		n += 2 + protowire.SizeBytes(o.Network.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Network.SizeWire())
 	case *Response_FloatingAddress:
-		n += 2 + protowire.SizeBytes(o.FloatingAddress.sizeWire())
+		n += 2 + protowire.SizeBytes(o.FloatingAddress.SizeWire())
 	case *Response_Volume:
-		n += 2 + protowire.SizeBytes(o.Volume.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Volume.SizeWire())
 	case *Response_Snapshot:
-		n += 2 + protowire.SizeBytes(o.Snapshot.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Snapshot.SizeWire())
 	case *Response_Token:
-		n += 2 + protowire.SizeBytes(o.Token.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Token.SizeWire())
 	case *Response_User:
-		n += 2 + protowire.SizeBytes(o.User.sizeWire())
+		n += 2 + protowire.SizeBytes(o.User.SizeWire())
 	case *Response_Session:
-		n += 2 + protowire.SizeBytes(o.Session.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Session.SizeWire())
 	case *Response_Kernel:
-		n += 2 + protowire.SizeBytes(o.Kernel.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Kernel.SizeWire())
 	case *Response_Secret:
-		n += 2 + protowire.SizeBytes(o.Secret.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Secret.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Response) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Response) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	switch o := x.Result.(type) {
 	case *Response_Vm:
 		{
 			end := i
-			i = o.Vm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Vm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	case *Response_Node:
 		{
 			end := i
-			i = o.Node.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Node.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	case *Response_Artifact:
 		{
 			end := i
-			i = o.Artifact.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Artifact.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	case *Response_Settings:
 		{
 			end := i
-			i = o.Settings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Settings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	case *Response_Network:
 		{
 			end := i
-			i = o.Network.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Network.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	case *Response_FloatingAddress:
 		{
 			end := i
-			i = o.FloatingAddress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.FloatingAddress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 650)
+		i = wire.PutVarint(b, i, 650)
 	case *Response_Volume:
 		{
 			end := i
-			i = o.Volume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Volume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 962)
+		i = wire.PutVarint(b, i, 962)
 	case *Response_Snapshot:
 		{
 			end := i
-			i = o.Snapshot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Snapshot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1122)
+		i = wire.PutVarint(b, i, 1122)
 	case *Response_Token:
 		{
 			end := i
-			i = o.Token.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Token.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3202)
+		i = wire.PutVarint(b, i, 3202)
 	case *Response_User:
 		{
 			end := i
-			i = o.User.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.User.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3210)
+		i = wire.PutVarint(b, i, 3210)
 	case *Response_Session:
 		{
 			end := i
-			i = o.Session.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Session.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1282)
+		i = wire.PutVarint(b, i, 1282)
 	case *Response_Kernel:
 		{
 			end := i
-			i = o.Kernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Kernel.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2002)
+		i = wire.PutVarint(b, i, 2002)
 	case *Response_Secret:
 		{
 			end := i
-			i = o.Secret.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Secret.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 5522)
+		i = wire.PutVarint(b, i, 5522)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Error != nil {
 		{
 			end := i
-			i = x.Error.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Error.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Response) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Response) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Error == nil)
-			x.Error = readInto(new(Error), r.nested())
+			r.Require(x.Error == nil)
+			x.Error = wire.ReadInto(new(Error), r.Nested())
 		case 18:
-			r.require(x.Result == nil)
-			x.Result = &Response_Vm{readInto(new(VM), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Vm{wire.ReadInto(new(VM), r.Nested())}
 		case 26:
-			r.require(x.Result == nil)
-			x.Result = &Response_Node{readInto(new(Node), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Node{wire.ReadInto(new(Node), r.Nested())}
 		case 34:
-			r.require(x.Result == nil)
-			x.Result = &Response_Artifact{readInto(new(ArtifactRecord), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Artifact{wire.ReadInto(new(ArtifactRecord), r.Nested())}
 		case 50:
-			r.require(x.Result == nil)
-			x.Result = &Response_Settings{readInto(new(Settings), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Settings{wire.ReadInto(new(Settings), r.Nested())}
 		case 642:
-			r.require(x.Result == nil)
-			x.Result = &Response_Network{readInto(new(ClusterNetwork), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Network{wire.ReadInto(new(ClusterNetwork), r.Nested())}
 		case 650:
-			r.require(x.Result == nil)
-			x.Result = &Response_FloatingAddress{readInto(new(FloatingAddress), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_FloatingAddress{wire.ReadInto(new(FloatingAddress), r.Nested())}
 		case 962:
-			r.require(x.Result == nil)
-			x.Result = &Response_Volume{readInto(new(ClusterVolume), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Volume{wire.ReadInto(new(ClusterVolume), r.Nested())}
 		case 1122:
-			r.require(x.Result == nil)
-			x.Result = &Response_Snapshot{readInto(new(VMSnapshot), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Snapshot{wire.ReadInto(new(VMSnapshot), r.Nested())}
 		case 3202:
-			r.require(x.Result == nil)
-			x.Result = &Response_Token{readInto(new(Token), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Token{wire.ReadInto(new(Token), r.Nested())}
 		case 3210:
-			r.require(x.Result == nil)
-			x.Result = &Response_User{readInto(new(User), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_User{wire.ReadInto(new(User), r.Nested())}
 		case 1282:
-			r.require(x.Result == nil)
-			x.Result = &Response_Session{readInto(new(Session), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Session{wire.ReadInto(new(Session), r.Nested())}
 		case 2002:
-			r.require(x.Result == nil)
-			x.Result = &Response_Kernel{readInto(new(GuestKernel), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Kernel{wire.ReadInto(new(GuestKernel), r.Nested())}
 		case 5522:
-			r.require(x.Result == nil)
-			x.Result = &Response_Secret{readInto(new(Secret), r.nested())}
+			r.Require(x.Result == nil)
+			x.Result = &Response_Secret{wire.ReadInto(new(Secret), r.Nested())}
 		case 40:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Response) shallow() *Response {
+func (x *Response) ShallowCopy() *Response {
 	if x == nil {
 		return nil
 	}
@@ -7936,101 +7938,101 @@ func (x *Response) shallow() *Response {
 		Error:         x.Error,
 		Revision:      x.Revision,
 		Result:        x.Result,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Response) clone() *Response {
-	if x = x.shallow(); x == nil {
+func (x *Response) DeepCopy() *Response {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Error = x.Error.clone()
+	x.Error = x.Error.DeepCopy()
 	switch o := x.Result.(type) {
 	case *Response_Vm:
-		x.Result = &Response_Vm{o.Vm.clone()}
+		x.Result = &Response_Vm{o.Vm.DeepCopy()}
 	case *Response_Node:
-		x.Result = &Response_Node{o.Node.clone()}
+		x.Result = &Response_Node{o.Node.DeepCopy()}
 	case *Response_Artifact:
-		x.Result = &Response_Artifact{o.Artifact.clone()}
+		x.Result = &Response_Artifact{o.Artifact.DeepCopy()}
 	case *Response_Settings:
-		x.Result = &Response_Settings{o.Settings.clone()}
+		x.Result = &Response_Settings{o.Settings.DeepCopy()}
 	case *Response_Network:
-		x.Result = &Response_Network{o.Network.clone()}
+		x.Result = &Response_Network{o.Network.DeepCopy()}
 	case *Response_FloatingAddress:
-		x.Result = &Response_FloatingAddress{o.FloatingAddress.clone()}
+		x.Result = &Response_FloatingAddress{o.FloatingAddress.DeepCopy()}
 	case *Response_Volume:
-		x.Result = &Response_Volume{o.Volume.clone()}
+		x.Result = &Response_Volume{o.Volume.DeepCopy()}
 	case *Response_Snapshot:
-		x.Result = &Response_Snapshot{o.Snapshot.clone()}
+		x.Result = &Response_Snapshot{o.Snapshot.DeepCopy()}
 	case *Response_Token:
-		x.Result = &Response_Token{o.Token.clone()}
+		x.Result = &Response_Token{o.Token.DeepCopy()}
 	case *Response_User:
-		x.Result = &Response_User{o.User.clone()}
+		x.Result = &Response_User{o.User.DeepCopy()}
 	case *Response_Session:
-		x.Result = &Response_Session{o.Session.clone()}
+		x.Result = &Response_Session{o.Session.DeepCopy()}
 	case *Response_Kernel:
-		x.Result = &Response_Kernel{o.Kernel.clone()}
+		x.Result = &Response_Kernel{o.Kernel.DeepCopy()}
 	case *Response_Secret:
-		x.Result = &Response_Secret{o.Secret.clone()}
+		x.Result = &Response_Secret{o.Secret.DeepCopy()}
 	}
 	return x
 }
 
-func (x *Response) equal(y *Response) bool {
+func (x *Response) EqualTo(y *Response) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	switch o := x.Result.(type) {
 	case *Response_Vm:
-		if p, ok := y.Result.(*Response_Vm); !ok || !(o.Vm.equal(p.Vm)) {
+		if p, ok := y.Result.(*Response_Vm); !ok || !(o.Vm.EqualTo(p.Vm)) {
 			return false
 		}
 	case *Response_Node:
-		if p, ok := y.Result.(*Response_Node); !ok || !(o.Node.equal(p.Node)) {
+		if p, ok := y.Result.(*Response_Node); !ok || !(o.Node.EqualTo(p.Node)) {
 			return false
 		}
 	case *Response_Artifact:
-		if p, ok := y.Result.(*Response_Artifact); !ok || !(o.Artifact.equal(p.Artifact)) {
+		if p, ok := y.Result.(*Response_Artifact); !ok || !(o.Artifact.EqualTo(p.Artifact)) {
 			return false
 		}
 	case *Response_Settings:
-		if p, ok := y.Result.(*Response_Settings); !ok || !(o.Settings.equal(p.Settings)) {
+		if p, ok := y.Result.(*Response_Settings); !ok || !(o.Settings.EqualTo(p.Settings)) {
 			return false
 		}
 	case *Response_Network:
-		if p, ok := y.Result.(*Response_Network); !ok || !(o.Network.equal(p.Network)) {
+		if p, ok := y.Result.(*Response_Network); !ok || !(o.Network.EqualTo(p.Network)) {
 			return false
 		}
 	case *Response_FloatingAddress:
-		if p, ok := y.Result.(*Response_FloatingAddress); !ok || !(o.FloatingAddress.equal(p.FloatingAddress)) {
+		if p, ok := y.Result.(*Response_FloatingAddress); !ok || !(o.FloatingAddress.EqualTo(p.FloatingAddress)) {
 			return false
 		}
 	case *Response_Volume:
-		if p, ok := y.Result.(*Response_Volume); !ok || !(o.Volume.equal(p.Volume)) {
+		if p, ok := y.Result.(*Response_Volume); !ok || !(o.Volume.EqualTo(p.Volume)) {
 			return false
 		}
 	case *Response_Snapshot:
-		if p, ok := y.Result.(*Response_Snapshot); !ok || !(o.Snapshot.equal(p.Snapshot)) {
+		if p, ok := y.Result.(*Response_Snapshot); !ok || !(o.Snapshot.EqualTo(p.Snapshot)) {
 			return false
 		}
 	case *Response_Token:
-		if p, ok := y.Result.(*Response_Token); !ok || !(o.Token.equal(p.Token)) {
+		if p, ok := y.Result.(*Response_Token); !ok || !(o.Token.EqualTo(p.Token)) {
 			return false
 		}
 	case *Response_User:
-		if p, ok := y.Result.(*Response_User); !ok || !(o.User.equal(p.User)) {
+		if p, ok := y.Result.(*Response_User); !ok || !(o.User.EqualTo(p.User)) {
 			return false
 		}
 	case *Response_Session:
-		if p, ok := y.Result.(*Response_Session); !ok || !(o.Session.equal(p.Session)) {
+		if p, ok := y.Result.(*Response_Session); !ok || !(o.Session.EqualTo(p.Session)) {
 			return false
 		}
 	case *Response_Kernel:
-		if p, ok := y.Result.(*Response_Kernel); !ok || !(o.Kernel.equal(p.Kernel)) {
+		if p, ok := y.Result.(*Response_Kernel); !ok || !(o.Kernel.EqualTo(p.Kernel)) {
 			return false
 		}
 	case *Response_Secret:
-		if p, ok := y.Result.(*Response_Secret); !ok || !(o.Secret.equal(p.Secret)) {
+		if p, ok := y.Result.(*Response_Secret); !ok || !(o.Secret.EqualTo(p.Secret)) {
 			return false
 		}
 	default:
@@ -8038,12 +8040,12 @@ func (x *Response) equal(y *Response) bool {
 			return false
 		}
 	}
-	return x.Error.equal(y.Error) &&
+	return x.Error.EqualTo(y.Error) &&
 		x.Revision == y.Revision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *History) sizeWire() (n int) {
+func (x *History) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8051,67 +8053,67 @@ func (x *History) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Vm))
 	}
 	for _, v := range x.Generations {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *History) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *History) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Generations) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Generations[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Generations[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *History) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *History) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 18:
-			x.Generations = append(x.Generations, readInto(new(Generation), r.nested()))
+			x.Generations = append(x.Generations, wire.ReadInto(new(Generation), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *History) shallow() *History {
+func (x *History) ShallowCopy() *History {
 	if x == nil {
 		return nil
 	}
 	return &History{
 		Vm:            x.Vm,
-		Generations:   cloneList(x.Generations),
-		unknownFields: cloneList(x.unknownFields),
+		Generations:   wire.CloneList(x.Generations),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *History) clone() *History {
-	if x = x.shallow(); x == nil {
+func (x *History) DeepCopy() *History {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Generations {
-		x.Generations[i] = v.clone()
+		x.Generations[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *History) equal(y *History) bool {
+func (x *History) EqualTo(y *History) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -8119,15 +8121,15 @@ func (x *History) equal(y *History) bool {
 		return false
 	}
 	for i, v := range x.Generations {
-		if !(v.equal(y.Generations[i])) {
+		if !(v.EqualTo(y.Generations[i])) {
 			return false
 		}
 	}
 	return x.Vm == y.Vm &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DedupeRecord) sizeWire() (n int) {
+func (x *DedupeRecord) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8138,7 +8140,7 @@ func (x *DedupeRecord) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.PayloadHash))
 	}
 	if x.Response != nil {
-		n += 1 + protowire.SizeBytes(x.Response.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Response.SizeWire())
 	}
 	if x.LoggedTime != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.LoggedTime))
@@ -8152,68 +8154,68 @@ func (x *DedupeRecord) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DedupeRecord) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DedupeRecord) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.CreatedVm) > 0 {
-		i = putBytes(b, i, x.CreatedVm)
-		i = putVarint(b, i, uint64(len(x.CreatedVm)))
-		i = putVarint(b, i, 50)
+		i = wire.PutBytes(b, i, x.CreatedVm)
+		i = wire.PutVarint(b, i, uint64(len(x.CreatedVm)))
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Response != nil {
 		{
 			end := i
-			i = x.Response.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Response.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.PayloadHash) > 0 {
-		i = putBytes(b, i, x.PayloadHash)
-		i = putVarint(b, i, uint64(len(x.PayloadHash)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.PayloadHash)
+		i = wire.PutVarint(b, i, uint64(len(x.PayloadHash)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Key)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DedupeRecord) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DedupeRecord) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Key = r.string()
+			x.Key = r.Text()
 		case 18:
-			x.PayloadHash = r.bytes()
+			x.PayloadHash = r.Bytes()
 		case 26:
-			r.require(x.Response == nil)
-			x.Response = readInto(new(Response), r.nested())
+			r.Require(x.Response == nil)
+			x.Response = wire.ReadInto(new(Response), r.Nested())
 		case 32:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		case 40:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		case 50:
-			x.CreatedVm = r.bytes()
+			x.CreatedVm = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DedupeRecord) shallow() *DedupeRecord {
+func (x *DedupeRecord) ShallowCopy() *DedupeRecord {
 	if x == nil {
 		return nil
 	}
@@ -8224,34 +8226,34 @@ func (x *DedupeRecord) shallow() *DedupeRecord {
 		LoggedTime:    x.LoggedTime,
 		Index:         x.Index,
 		CreatedVm:     x.CreatedVm,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DedupeRecord) clone() *DedupeRecord {
-	if x = x.shallow(); x == nil {
+func (x *DedupeRecord) DeepCopy() *DedupeRecord {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.PayloadHash = cloneList(x.PayloadHash)
-	x.Response = x.Response.clone()
-	x.CreatedVm = cloneList(x.CreatedVm)
+	x.PayloadHash = wire.CloneList(x.PayloadHash)
+	x.Response = x.Response.DeepCopy()
+	x.CreatedVm = wire.CloneList(x.CreatedVm)
 	return x
 }
 
-func (x *DedupeRecord) equal(y *DedupeRecord) bool {
+func (x *DedupeRecord) EqualTo(y *DedupeRecord) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Key == y.Key &&
-		equalList(x.PayloadHash, y.PayloadHash) &&
-		x.Response.equal(y.Response) &&
+		wire.EqualList(x.PayloadHash, y.PayloadHash) &&
+		x.Response.EqualTo(y.Response) &&
 		x.LoggedTime == y.LoggedTime &&
 		x.Index == y.Index &&
-		equalList(x.CreatedVm, y.CreatedVm) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.CreatedVm, y.CreatedVm) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DedupeFloor) sizeWire() (n int) {
+func (x *DedupeFloor) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8264,64 +8266,64 @@ func (x *DedupeFloor) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DedupeFloor) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DedupeFloor) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Principal) > 0 {
-		i = putString(b, i, x.Principal)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Principal)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DedupeFloor) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DedupeFloor) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Principal = r.string()
+			x.Principal = r.Text()
 		case 16:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DedupeFloor) shallow() *DedupeFloor {
+func (x *DedupeFloor) ShallowCopy() *DedupeFloor {
 	if x == nil {
 		return nil
 	}
 	return &DedupeFloor{
 		Principal:     x.Principal,
 		Index:         x.Index,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DedupeFloor) clone() *DedupeFloor {
-	if x = x.shallow(); x == nil {
+func (x *DedupeFloor) DeepCopy() *DedupeFloor {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DedupeFloor) equal(y *DedupeFloor) bool {
+func (x *DedupeFloor) EqualTo(y *DedupeFloor) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Principal == y.Principal &&
 		x.Index == y.Index &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Event) sizeWire() (n int) {
+func (x *Event) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8355,79 +8357,79 @@ func (x *Event) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Event) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Event) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if len(x.VmUid) > 0 {
-		i = putString(b, i, x.VmUid)
-		i = putVarint(b, i, 1842)
+		i = wire.PutString(b, i, x.VmUid)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if len(x.Principal) > 0 {
-		i = putString(b, i, x.Principal)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Principal)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Type) > 0 {
-		i = putString(b, i, x.Type)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Type)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.WallTime != 0 {
-		i = putVarint(b, i, uint64(x.WallTime))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.WallTime))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Event) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Event) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		case 16:
-			x.WallTime = int64(r.varint())
+			x.WallTime = int64(r.Varint())
 		case 26:
-			x.Type = r.string()
+			x.Type = r.Text()
 		case 34:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 42:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 50:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 58:
-			x.Principal = r.string()
+			x.Principal = r.Text()
 		case 1842:
-			x.VmUid = r.string()
+			x.VmUid = r.Text()
 		case 1848:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Event) shallow() *Event {
+func (x *Event) ShallowCopy() *Event {
 	if x == nil {
 		return nil
 	}
@@ -8441,18 +8443,18 @@ func (x *Event) shallow() *Event {
 		Principal:     x.Principal,
 		VmUid:         x.VmUid,
 		LoggedTime:    x.LoggedTime,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Event) clone() *Event {
-	if x = x.shallow(); x == nil {
+func (x *Event) DeepCopy() *Event {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Event) equal(y *Event) bool {
+func (x *Event) EqualTo(y *Event) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -8465,10 +8467,10 @@ func (x *Event) equal(y *Event) bool {
 		x.Principal == y.Principal &&
 		x.VmUid == y.VmUid &&
 		x.LoggedTime == y.LoggedTime &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Meta) sizeWire() (n int) {
+func (x *Meta) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8479,7 +8481,7 @@ func (x *Meta) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Generation))
 	}
 	if x.Settings != nil {
-		n += 1 + protowire.SizeBytes(x.Settings.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Settings.SizeWire())
 	}
 	if x.LoggedTime != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.LoggedTime))
@@ -8511,7 +8513,7 @@ func (x *Meta) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.PlaceAfter))
 	}
 	if x.Pins != nil {
-		n += 1 + protowire.SizeBytes(x.Pins.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Pins.SizeWire())
 	}
 	if x.RemovedFloor != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.RemovedFloor))
@@ -8551,7 +8553,7 @@ func (x *Meta) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.NetworkRevision))
 	}
 	for _, v := range x.Known {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.OpenVotes != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.OpenVotes))
@@ -8559,202 +8561,202 @@ func (x *Meta) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Meta) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Meta) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.OpenVotes != 0 {
-		i = putVarint(b, i, uint64(x.OpenVotes))
-		i = putVarint(b, i, 3520)
+		i = wire.PutVarint(b, i, uint64(x.OpenVotes))
+		i = wire.PutVarint(b, i, 3520)
 	}
 	for k := len(x.Known) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Known[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Known[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.NetworkRevision != 0 {
-		i = putVarint(b, i, uint64(x.NetworkRevision))
-		i = putVarint(b, i, 640)
+		i = wire.PutVarint(b, i, uint64(x.NetworkRevision))
+		i = wire.PutVarint(b, i, 640)
 	}
 	if x.DrainMore {
-		i = putBool(b, i, x.DrainMore)
-		i = putVarint(b, i, 480)
+		i = wire.PutBool(b, i, x.DrainMore)
+		i = wire.PutVarint(b, i, 480)
 	}
 	if len(x.UncontainedHosts) > 0 {
 		end := i
 		for k := len(x.UncontainedHosts) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.UncontainedHosts[k]))
+			i = wire.PutVarint(b, i, uint64(x.UncontainedHosts[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 170)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 170)
 	}
 	if x.OldLeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.OldLeaseMs))
-		i = putVarint(b, i, 160)
+		i = wire.PutVarint(b, i, uint64(x.OldLeaseMs))
+		i = wire.PutVarint(b, i, 160)
 	}
 	if x.SettlesAbout != 0 {
-		i = putVarint(b, i, uint64(x.SettlesAbout))
-		i = putVarint(b, i, 152)
+		i = wire.PutVarint(b, i, uint64(x.SettlesAbout))
+		i = wire.PutVarint(b, i, 152)
 	}
 	if x.OldOff {
-		i = putBool(b, i, x.OldOff)
-		i = putVarint(b, i, 144)
+		i = wire.PutBool(b, i, x.OldOff)
+		i = wire.PutVarint(b, i, 144)
 	}
 	if x.Unsettled {
-		i = putBool(b, i, x.Unsettled)
-		i = putVarint(b, i, 136)
+		i = wire.PutBool(b, i, x.Unsettled)
+		i = wire.PutVarint(b, i, 136)
 	}
 	if x.Restored != 0 {
-		i = putVarint(b, i, uint64(x.Restored))
-		i = putVarint(b, i, 128)
+		i = wire.PutVarint(b, i, uint64(x.Restored))
+		i = wire.PutVarint(b, i, 128)
 	}
 	if x.PlaceAgain {
-		i = putBool(b, i, x.PlaceAgain)
-		i = putVarint(b, i, 120)
+		i = wire.PutBool(b, i, x.PlaceAgain)
+		i = wire.PutVarint(b, i, 120)
 	}
 	if x.EventFloor != 0 {
-		i = putVarint(b, i, uint64(x.EventFloor))
-		i = putVarint(b, i, 104)
+		i = wire.PutVarint(b, i, uint64(x.EventFloor))
+		i = wire.PutVarint(b, i, 104)
 	}
 	if x.RemovedFloor != 0 {
-		i = putVarint(b, i, uint64(x.RemovedFloor))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.RemovedFloor))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if x.Pins != nil {
 		{
 			end := i
-			i = x.Pins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 90)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if len(x.PlaceAfter) > 0 {
-		i = putBytes(b, i, x.PlaceAfter)
-		i = putVarint(b, i, uint64(len(x.PlaceAfter)))
-		i = putVarint(b, i, 82)
+		i = wire.PutBytes(b, i, x.PlaceAfter)
+		i = wire.PutVarint(b, i, uint64(len(x.PlaceAfter)))
+		i = wire.PutVarint(b, i, 82)
 	}
 	if len(x.Learners) > 0 {
 		end := i
 		for k := len(x.Learners) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Learners[k]))
+			i = wire.PutVarint(b, i, uint64(x.Learners[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 74)
 	}
 	if len(x.Voters) > 0 {
 		end := i
 		for k := len(x.Voters) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Voters[k]))
+			i = wire.PutVarint(b, i, uint64(x.Voters[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.PlaceMore {
-		i = putBool(b, i, x.PlaceMore)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.PlaceMore)
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.AppliedTerm != 0 {
-		i = putVarint(b, i, uint64(x.AppliedTerm))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.AppliedTerm))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Applied != 0 {
-		i = putVarint(b, i, uint64(x.Applied))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Applied))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Settings != nil {
 		{
 			end := i
-			i = x.Settings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Settings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Meta) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Meta) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 26:
-			r.require(x.Settings == nil)
-			x.Settings = readInto(new(Settings), r.nested())
+			r.Require(x.Settings == nil)
+			x.Settings = wire.ReadInto(new(Settings), r.Nested())
 		case 32:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		case 40:
-			x.Applied = uint64(r.varint())
+			x.Applied = uint64(r.Varint())
 		case 48:
-			x.AppliedTerm = uint64(r.varint())
+			x.AppliedTerm = uint64(r.Varint())
 		case 56:
-			x.PlaceMore = r.varint() != 0
+			x.PlaceMore = r.Varint() != 0
 		case 82:
-			x.PlaceAfter = r.bytes()
+			x.PlaceAfter = r.Bytes()
 		case 120:
-			x.PlaceAgain = r.varint() != 0
+			x.PlaceAgain = r.Varint() != 0
 		case 66:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Voters = append(x.Voters, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Voters = append(x.Voters, uint64(r.Varint()))
 			}
 		case 74:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Learners = append(x.Learners, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Learners = append(x.Learners, uint64(r.Varint()))
 			}
 		case 90:
-			r.require(x.Pins == nil)
-			x.Pins = readInto(new(Pins), r.nested())
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
 		case 96:
-			x.RemovedFloor = uint64(r.varint())
+			x.RemovedFloor = uint64(r.Varint())
 		case 104:
-			x.EventFloor = uint64(r.varint())
+			x.EventFloor = uint64(r.Varint())
 		case 480:
-			x.DrainMore = r.varint() != 0
+			x.DrainMore = r.Varint() != 0
 		case 128:
-			x.Restored = uint64(r.varint())
+			x.Restored = uint64(r.Varint())
 		case 136:
-			x.Unsettled = r.varint() != 0
+			x.Unsettled = r.Varint() != 0
 		case 144:
-			x.OldOff = r.varint() != 0
+			x.OldOff = r.Varint() != 0
 		case 152:
-			x.SettlesAbout = int64(r.varint())
+			x.SettlesAbout = int64(r.Varint())
 		case 160:
-			x.OldLeaseMs = uint32(r.varint())
+			x.OldLeaseMs = uint32(r.Varint())
 		case 170:
-			for r := r.nested(); len(r.b) > 0; {
-				x.UncontainedHosts = append(x.UncontainedHosts, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.UncontainedHosts = append(x.UncontainedHosts, uint64(r.Varint()))
 			}
 		case 1602:
-			x.Known = append(x.Known, readInto(new(KnownHistory), r.nested()))
+			x.Known = append(x.Known, wire.ReadInto(new(KnownHistory), r.Nested()))
 		case 640:
-			x.NetworkRevision = uint64(r.varint())
+			x.NetworkRevision = uint64(r.Varint())
 		case 3520:
-			x.OpenVotes = uint32(r.varint())
+			x.OpenVotes = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Meta) shallow() *Meta {
+func (x *Meta) ShallowCopy() *Meta {
 	if x == nil {
 		return nil
 	}
@@ -8766,8 +8768,8 @@ func (x *Meta) shallow() *Meta {
 		Applied:          x.Applied,
 		AppliedTerm:      x.AppliedTerm,
 		PlaceMore:        x.PlaceMore,
-		Voters:           cloneList(x.Voters),
-		Learners:         cloneList(x.Learners),
+		Voters:           wire.CloneList(x.Voters),
+		Learners:         wire.CloneList(x.Learners),
 		PlaceAfter:       x.PlaceAfter,
 		Pins:             x.Pins,
 		RemovedFloor:     x.RemovedFloor,
@@ -8778,29 +8780,29 @@ func (x *Meta) shallow() *Meta {
 		OldOff:           x.OldOff,
 		SettlesAbout:     x.SettlesAbout,
 		OldLeaseMs:       x.OldLeaseMs,
-		UncontainedHosts: cloneList(x.UncontainedHosts),
+		UncontainedHosts: wire.CloneList(x.UncontainedHosts),
 		DrainMore:        x.DrainMore,
 		NetworkRevision:  x.NetworkRevision,
-		Known:            cloneList(x.Known),
+		Known:            wire.CloneList(x.Known),
 		OpenVotes:        x.OpenVotes,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Meta) clone() *Meta {
-	if x = x.shallow(); x == nil {
+func (x *Meta) DeepCopy() *Meta {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Settings = x.Settings.clone()
-	x.PlaceAfter = cloneList(x.PlaceAfter)
-	x.Pins = x.Pins.clone()
+	x.Settings = x.Settings.DeepCopy()
+	x.PlaceAfter = wire.CloneList(x.PlaceAfter)
+	x.Pins = x.Pins.DeepCopy()
 	for i, v := range x.Known {
-		x.Known[i] = v.clone()
+		x.Known[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Meta) equal(y *Meta) bool {
+func (x *Meta) EqualTo(y *Meta) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -8832,19 +8834,19 @@ func (x *Meta) equal(y *Meta) bool {
 		return false
 	}
 	for i, v := range x.Known {
-		if !(v.equal(y.Known[i])) {
+		if !(v.EqualTo(y.Known[i])) {
 			return false
 		}
 	}
 	return x.ClusterId == y.ClusterId &&
 		x.Generation == y.Generation &&
-		x.Settings.equal(y.Settings) &&
+		x.Settings.EqualTo(y.Settings) &&
 		x.LoggedTime == y.LoggedTime &&
 		x.Applied == y.Applied &&
 		x.AppliedTerm == y.AppliedTerm &&
 		x.PlaceMore == y.PlaceMore &&
-		equalList(x.PlaceAfter, y.PlaceAfter) &&
-		x.Pins.equal(y.Pins) &&
+		wire.EqualList(x.PlaceAfter, y.PlaceAfter) &&
+		x.Pins.EqualTo(y.Pins) &&
 		x.RemovedFloor == y.RemovedFloor &&
 		x.EventFloor == y.EventFloor &&
 		x.PlaceAgain == y.PlaceAgain &&
@@ -8856,10 +8858,10 @@ func (x *Meta) equal(y *Meta) bool {
 		x.DrainMore == y.DrainMore &&
 		x.NetworkRevision == y.NetworkRevision &&
 		x.OpenVotes == y.OpenVotes &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *KnownHistory) sizeWire() (n int) {
+func (x *KnownHistory) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8872,64 +8874,64 @@ func (x *KnownHistory) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *KnownHistory) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *KnownHistory) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *KnownHistory) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *KnownHistory) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 16:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *KnownHistory) shallow() *KnownHistory {
+func (x *KnownHistory) ShallowCopy() *KnownHistory {
 	if x == nil {
 		return nil
 	}
 	return &KnownHistory{
 		Generation:    x.Generation,
 		Revision:      x.Revision,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *KnownHistory) clone() *KnownHistory {
-	if x = x.shallow(); x == nil {
+func (x *KnownHistory) DeepCopy() *KnownHistory {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *KnownHistory) equal(y *KnownHistory) bool {
+func (x *KnownHistory) EqualTo(y *KnownHistory) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Generation == y.Generation &&
 		x.Revision == y.Revision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *BackupHeader) sizeWire() (n int) {
+func (x *BackupHeader) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8949,13 +8951,13 @@ func (x *BackupHeader) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Records))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if len(x.Version) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Version))
 	}
 	for _, v := range x.Nodes {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Vms != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Vms))
@@ -8963,88 +8965,88 @@ func (x *BackupHeader) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *BackupHeader) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *BackupHeader) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Vms != 0 {
-		i = putVarint(b, i, uint64(x.Vms))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Vms))
+		i = wire.PutVarint(b, i, 72)
 	}
 	for k := len(x.Nodes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Nodes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Nodes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Records != 0 {
-		i = putVarint(b, i, uint64(x.Records))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Records))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *BackupHeader) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *BackupHeader) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 24:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 32:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 40:
-			x.Records = uint64(r.varint())
+			x.Records = uint64(r.Varint())
 		case 50:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 58:
-			x.Version = r.string()
+			x.Version = r.Text()
 		case 66:
-			x.Nodes = append(x.Nodes, readInto(new(Node), r.nested()))
+			x.Nodes = append(x.Nodes, wire.ReadInto(new(Node), r.Nested()))
 		case 72:
-			x.Vms = uint32(r.varint())
+			x.Vms = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *BackupHeader) shallow() *BackupHeader {
+func (x *BackupHeader) ShallowCopy() *BackupHeader {
 	if x == nil {
 		return nil
 	}
@@ -9056,24 +9058,24 @@ func (x *BackupHeader) shallow() *BackupHeader {
 		Records:       x.Records,
 		CreateTime:    x.CreateTime,
 		Version:       x.Version,
-		Nodes:         cloneList(x.Nodes),
+		Nodes:         wire.CloneList(x.Nodes),
 		Vms:           x.Vms,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *BackupHeader) clone() *BackupHeader {
-	if x = x.shallow(); x == nil {
+func (x *BackupHeader) DeepCopy() *BackupHeader {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
 	for i, v := range x.Nodes {
-		x.Nodes[i] = v.clone()
+		x.Nodes[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *BackupHeader) equal(y *BackupHeader) bool {
+func (x *BackupHeader) EqualTo(y *BackupHeader) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -9081,7 +9083,7 @@ func (x *BackupHeader) equal(y *BackupHeader) bool {
 		return false
 	}
 	for i, v := range x.Nodes {
-		if !(v.equal(y.Nodes[i])) {
+		if !(v.EqualTo(y.Nodes[i])) {
 			return false
 		}
 	}
@@ -9090,71 +9092,71 @@ func (x *BackupHeader) equal(y *BackupHeader) bool {
 		x.Revision == y.Revision &&
 		x.Level == y.Level &&
 		x.Records == y.Records &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Version == y.Version &&
 		x.Vms == y.Vms &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Snapshot) sizeWire() (n int) {
+func (x *Snapshot) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	for _, v := range x.Records {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Snapshot) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Snapshot) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Records) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Records[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Records[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Snapshot) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Snapshot) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Records = append(x.Records, readInto(new(Record), r.nested()))
+			x.Records = append(x.Records, wire.ReadInto(new(Record), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Snapshot) shallow() *Snapshot {
+func (x *Snapshot) ShallowCopy() *Snapshot {
 	if x == nil {
 		return nil
 	}
 	return &Snapshot{
-		Records:       cloneList(x.Records),
-		unknownFields: cloneList(x.unknownFields),
+		Records:       wire.CloneList(x.Records),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Snapshot) clone() *Snapshot {
-	if x = x.shallow(); x == nil {
+func (x *Snapshot) DeepCopy() *Snapshot {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Records {
-		x.Records[i] = v.clone()
+		x.Records[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Snapshot) equal(y *Snapshot) bool {
+func (x *Snapshot) EqualTo(y *Snapshot) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -9162,14 +9164,14 @@ func (x *Snapshot) equal(y *Snapshot) bool {
 		return false
 	}
 	for i, v := range x.Records {
-		if !(v.equal(y.Records[i])) {
+		if !(v.EqualTo(y.Records[i])) {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Record) sizeWire() (n int) {
+func (x *Record) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -9182,68 +9184,68 @@ func (x *Record) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Record) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Record) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Value) > 0 {
-		i = putBytes(b, i, x.Value)
-		i = putVarint(b, i, uint64(len(x.Value)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Value)
+		i = wire.PutVarint(b, i, uint64(len(x.Value)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Key) > 0 {
-		i = putBytes(b, i, x.Key)
-		i = putVarint(b, i, uint64(len(x.Key)))
-		i = putVarint(b, i, 10)
+		i = wire.PutBytes(b, i, x.Key)
+		i = wire.PutVarint(b, i, uint64(len(x.Key)))
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Record) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Record) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Key = r.bytes()
+			x.Key = r.Bytes()
 		case 18:
-			x.Value = r.bytes()
+			x.Value = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Record) shallow() *Record {
+func (x *Record) ShallowCopy() *Record {
 	if x == nil {
 		return nil
 	}
 	return &Record{
 		Key:           x.Key,
 		Value:         x.Value,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Record) clone() *Record {
-	if x = x.shallow(); x == nil {
+func (x *Record) DeepCopy() *Record {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Key = cloneList(x.Key)
-	x.Value = cloneList(x.Value)
+	x.Key = wire.CloneList(x.Key)
+	x.Value = wire.CloneList(x.Value)
 	return x
 }
 
-func (x *Record) equal(y *Record) bool {
+func (x *Record) EqualTo(y *Record) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalList(x.Key, y.Key) &&
-		equalList(x.Value, y.Value) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.Key, y.Key) &&
+		wire.EqualList(x.Value, y.Value) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *TakeOver) sizeWire() (n int) {
+func (x *TakeOver) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -9256,69 +9258,69 @@ func (x *TakeOver) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *TakeOver) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *TakeOver) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Directory) > 0 {
-		i = putString(b, i, x.Directory)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Directory)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *TakeOver) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *TakeOver) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 18:
-			x.Directory = r.string()
+			x.Directory = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *TakeOver) shallow() *TakeOver {
+func (x *TakeOver) ShallowCopy() *TakeOver {
 	if x == nil {
 		return nil
 	}
 	return &TakeOver{
 		Node:          x.Node,
 		Directory:     x.Directory,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *TakeOver) clone() *TakeOver {
-	if x = x.shallow(); x == nil {
+func (x *TakeOver) DeepCopy() *TakeOver {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *TakeOver) equal(y *TakeOver) bool {
+func (x *TakeOver) EqualTo(y *TakeOver) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Node == y.Node &&
 		x.Directory == y.Directory &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SetHostKeyOp) sizeWire() (n int) {
+func (x *SetHostKeyOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Key != nil {
-		n += 1 + protowire.SizeBytes(x.Key.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Key.SizeWire())
 	}
 	if len(x.Replaces) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Replaces))
@@ -9326,70 +9328,70 @@ func (x *SetHostKeyOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SetHostKeyOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetHostKeyOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Replaces) > 0 {
-		i = putString(b, i, x.Replaces)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Replaces)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Key != nil {
 		{
 			end := i
-			i = x.Key.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Key.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SetHostKeyOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SetHostKeyOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Key == nil)
-			x.Key = readInto(new(HostKey), r.nested())
+			r.Require(x.Key == nil)
+			x.Key = wire.ReadInto(new(HostKey), r.Nested())
 		case 18:
-			x.Replaces = r.string()
+			x.Replaces = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SetHostKeyOp) shallow() *SetHostKeyOp {
+func (x *SetHostKeyOp) ShallowCopy() *SetHostKeyOp {
 	if x == nil {
 		return nil
 	}
 	return &SetHostKeyOp{
 		Key:           x.Key,
 		Replaces:      x.Replaces,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SetHostKeyOp) clone() *SetHostKeyOp {
-	if x = x.shallow(); x == nil {
+func (x *SetHostKeyOp) DeepCopy() *SetHostKeyOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Key = x.Key.clone()
+	x.Key = x.Key.DeepCopy()
 	return x
 }
 
-func (x *SetHostKeyOp) equal(y *SetHostKeyOp) bool {
+func (x *SetHostKeyOp) EqualTo(y *SetHostKeyOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Key.equal(y.Key) &&
+	return x.Key.EqualTo(y.Key) &&
 		x.Replaces == y.Replaces &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostKey) sizeWire() (n int) {
+func (x *HostKey) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -9408,50 +9410,50 @@ func (x *HostKey) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostKey) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostKey) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Encrypted) > 0 {
-		i = putBytes(b, i, x.Encrypted)
-		i = putVarint(b, i, uint64(len(x.Encrypted)))
-		i = putVarint(b, i, 34)
+		i = wire.PutBytes(b, i, x.Encrypted)
+		i = wire.PutVarint(b, i, uint64(len(x.Encrypted)))
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.AgeRecipient) > 0 {
-		i = putString(b, i, x.AgeRecipient)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.AgeRecipient)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.PublicKey) > 0 {
-		i = putString(b, i, x.PublicKey)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.PublicKey)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *HostKey) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostKey) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 18:
-			x.PublicKey = r.string()
+			x.PublicKey = r.Text()
 		case 26:
-			x.AgeRecipient = r.string()
+			x.AgeRecipient = r.Text()
 		case 34:
-			x.Encrypted = r.bytes()
+			x.Encrypted = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostKey) shallow() *HostKey {
+func (x *HostKey) ShallowCopy() *HostKey {
 	if x == nil {
 		return nil
 	}
@@ -9460,25 +9462,25 @@ func (x *HostKey) shallow() *HostKey {
 		PublicKey:     x.PublicKey,
 		AgeRecipient:  x.AgeRecipient,
 		Encrypted:     x.Encrypted,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostKey) clone() *HostKey {
-	if x = x.shallow(); x == nil {
+func (x *HostKey) DeepCopy() *HostKey {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Encrypted = cloneList(x.Encrypted)
+	x.Encrypted = wire.CloneList(x.Encrypted)
 	return x
 }
 
-func (x *HostKey) equal(y *HostKey) bool {
+func (x *HostKey) EqualTo(y *HostKey) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Vm == y.Vm &&
 		x.PublicKey == y.PublicKey &&
 		x.AgeRecipient == y.AgeRecipient &&
-		equalList(x.Encrypted, y.Encrypted) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Encrypted, y.Encrypted) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

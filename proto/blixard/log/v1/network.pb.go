@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -187,8 +188,8 @@ type PortRange struct {
 	// 1 to 65535.
 	Port uint32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
 	// The number of ports; 0 means 1.
-	Count         uint32   `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	Protocol      Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	Count         uint32      `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Protocol      v1.Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -237,11 +238,11 @@ func (x *PortRange) GetCount() uint32 {
 	return 0
 }
 
-func (x *PortRange) GetProtocol() Protocol {
+func (x *PortRange) GetProtocol() v1.Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return Protocol_PROTOCOL_UNSPECIFIED
+	return v1.Protocol(0)
 }
 
 // ClusterNetwork is a network with one address pool for the cluster. The network named default
@@ -1086,7 +1087,7 @@ type EndpointInterface struct {
 	// See Interface.
 	Aliases []string `protobuf:"bytes,5,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	// The published ports, with protocol set. No two in the cluster overlap.
-	Ports []*PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
+	Ports []*v1.PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
 	// Only an earlier spec has the interface. The guest may use it until its next start.
 	Detached bool `protobuf:"varint,7,opt,name=detached,proto3" json:"detached,omitempty"`
 	// See Attachment.
@@ -1161,7 +1162,7 @@ func (x *EndpointInterface) GetAliases() []string {
 	return nil
 }
 
-func (x *EndpointInterface) GetPorts() []*PortForward {
+func (x *EndpointInterface) GetPorts() []*v1.PortForward {
 	if x != nil {
 		return x.Ports
 	}
@@ -1311,7 +1312,7 @@ var File_blixard_log_v1_network_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
+	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
 	"\vNetworkSpec\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x16\n" +
@@ -1320,11 +1321,11 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x05cidr6\x18\x05 \x01(\tR\x05cidr6\x12\x1a\n" +
 	"\binternal\x18\x06 \x01(\bR\binternal\x128\n" +
 	"\n" +
-	"host_ports\x18\a \x03(\v2\x19.blixard.log.v1.PortRangeR\thostPorts\"k\n" +
+	"host_ports\x18\a \x03(\v2\x19.blixard.log.v1.PortRangeR\thostPorts\"g\n" +
 	"\tPortRange\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\rR\x05count\x124\n" +
-	"\bprotocol\x18\x03 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\x96\x02\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\x120\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\x96\x02\n" +
 	"\x0eClusterNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1b.blixard.log.v1.NetworkSpecR\x04spec\x12;\n" +
@@ -1401,14 +1402,14 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\astopped\x18\x05 \x01(\bR\astopped\x12\x18\n" +
 	"\aservice\x18\x06 \x01(\tR\aservice\x126\n" +
 	"\areplica\x18\a \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12%\n" +
-	"\x0eports_released\x18\b \x01(\bR\rportsReleased\"\xb2\x02\n" +
+	"\x0eports_released\x18\b \x01(\bR\rportsReleased\"\xae\x02\n" +
 	"\x11EndpointInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x1a\n" +
 	"\baddress6\x18\x04 \x01(\tR\baddress6\x12\x18\n" +
-	"\aaliases\x18\x05 \x03(\tR\aaliases\x121\n" +
-	"\x05ports\x18\x06 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12\x1a\n" +
+	"\aaliases\x18\x05 \x03(\tR\aaliases\x12-\n" +
+	"\x05ports\x18\x06 \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12\x1a\n" +
 	"\bdetached\x18\a \x01(\bR\bdetached\x12'\n" +
 	"\x0fservice_address\x18\b \x01(\tR\x0eserviceAddress\x12)\n" +
 	"\x10service_address6\x18\t \x01(\tR\x0fserviceAddress6\"?\n" +
@@ -1454,16 +1455,16 @@ var file_blixard_log_v1_network_proto_goTypes = []any{
 	(*EndpointInterface)(nil),     // 11: blixard.log.v1.EndpointInterface
 	(*NetworkCursor)(nil),         // 12: blixard.log.v1.NetworkCursor
 	(*NetworkPage)(nil),           // 13: blixard.log.v1.NetworkPage
-	(Protocol)(0),                 // 14: blixard.log.v1.Protocol
+	(v1.Protocol)(0),              // 14: blixard.v1.Protocol
 	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 	(*Tags)(nil),                  // 16: blixard.log.v1.Tags
 	(*PortConflict)(nil),          // 17: blixard.log.v1.PortConflict
 	(ReplicaState)(0),             // 18: blixard.log.v1.ReplicaState
-	(*PortForward)(nil),           // 19: blixard.log.v1.PortForward
+	(*v1.PortForward)(nil),        // 19: blixard.v1.PortForward
 }
 var file_blixard_log_v1_network_proto_depIdxs = []int32{
 	2,  // 0: blixard.log.v1.NetworkSpec.host_ports:type_name -> blixard.log.v1.PortRange
-	14, // 1: blixard.log.v1.PortRange.protocol:type_name -> blixard.log.v1.Protocol
+	14, // 1: blixard.log.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
 	1,  // 2: blixard.log.v1.ClusterNetwork.spec:type_name -> blixard.log.v1.NetworkSpec
 	15, // 3: blixard.log.v1.ClusterNetwork.create_time:type_name -> google.protobuf.Timestamp
 	16, // 4: blixard.log.v1.ClusterNetwork.tags:type_name -> blixard.log.v1.Tags
@@ -1480,7 +1481,7 @@ var file_blixard_log_v1_network_proto_depIdxs = []int32{
 	0,  // 15: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
 	11, // 16: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
 	18, // 17: blixard.log.v1.Endpoint.replica:type_name -> blixard.log.v1.ReplicaState
-	19, // 18: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.log.v1.PortForward
+	19, // 18: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.v1.PortForward
 	12, // 19: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
 	12, // 20: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
 	7,  // 21: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable

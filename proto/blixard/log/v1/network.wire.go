@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3449) + uint(3449-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3464) + uint(3464-len(file_blixard_log_v1_network_proto_rawDesc))
 
-func (x *NetworkSpec) sizeWire() (n int) {
+func (x *NetworkSpec) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -32,76 +34,76 @@ func (x *NetworkSpec) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	for _, v := range x.HostPorts {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NetworkSpec) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkSpec) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.HostPorts) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.HostPorts[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.HostPorts[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Internal {
-		i = putBool(b, i, x.Internal)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Internal)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.Cidr6) > 0 {
-		i = putString(b, i, x.Cidr6)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Cidr6)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Dns) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Dns[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Dns[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Bridge) > 0 {
-		i = putString(b, i, x.Bridge)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Bridge)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Gateway) > 0 {
-		i = putString(b, i, x.Gateway)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Gateway)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Cidr) > 0 {
-		i = putString(b, i, x.Cidr)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Cidr)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *NetworkSpec) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *NetworkSpec) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Cidr = r.string()
+			x.Cidr = r.Text()
 		case 18:
-			x.Gateway = r.string()
+			x.Gateway = r.Text()
 		case 26:
-			x.Bridge = r.string()
+			x.Bridge = r.Text()
 		case 34:
-			x.Dns = append(x.Dns, r.string())
+			x.Dns = append(x.Dns, r.Text())
 		case 42:
-			x.Cidr6 = r.string()
+			x.Cidr6 = r.Text()
 		case 48:
-			x.Internal = r.varint() != 0
+			x.Internal = r.Varint() != 0
 		case 58:
-			x.HostPorts = append(x.HostPorts, readInto(new(PortRange), r.nested()))
+			x.HostPorts = append(x.HostPorts, wire.ReadInto(new(PortRange), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *NetworkSpec) shallow() *NetworkSpec {
+func (x *NetworkSpec) ShallowCopy() *NetworkSpec {
 	if x == nil {
 		return nil
 	}
@@ -109,25 +111,25 @@ func (x *NetworkSpec) shallow() *NetworkSpec {
 		Cidr:          x.Cidr,
 		Gateway:       x.Gateway,
 		Bridge:        x.Bridge,
-		Dns:           cloneList(x.Dns),
+		Dns:           wire.CloneList(x.Dns),
 		Cidr6:         x.Cidr6,
 		Internal:      x.Internal,
-		HostPorts:     cloneList(x.HostPorts),
-		unknownFields: cloneList(x.unknownFields),
+		HostPorts:     wire.CloneList(x.HostPorts),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *NetworkSpec) clone() *NetworkSpec {
-	if x = x.shallow(); x == nil {
+func (x *NetworkSpec) DeepCopy() *NetworkSpec {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.HostPorts {
-		x.HostPorts[i] = v.clone()
+		x.HostPorts[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *NetworkSpec) equal(y *NetworkSpec) bool {
+func (x *NetworkSpec) EqualTo(y *NetworkSpec) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -143,7 +145,7 @@ func (x *NetworkSpec) equal(y *NetworkSpec) bool {
 		return false
 	}
 	for i, v := range x.HostPorts {
-		if !(v.equal(y.HostPorts[i])) {
+		if !(v.EqualTo(y.HostPorts[i])) {
 			return false
 		}
 	}
@@ -152,10 +154,10 @@ func (x *NetworkSpec) equal(y *NetworkSpec) bool {
 		x.Bridge == y.Bridge &&
 		x.Cidr6 == y.Cidr6 &&
 		x.Internal == y.Internal &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PortRange) sizeWire() (n int) {
+func (x *PortRange) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -171,43 +173,43 @@ func (x *PortRange) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PortRange) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PortRange) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Protocol != 0 {
-		i = putVarint(b, i, uint64(x.Protocol))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Protocol))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Count != 0 {
-		i = putVarint(b, i, uint64(x.Count))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Count))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Port))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *PortRange) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PortRange) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Port = uint32(r.varint())
+			x.Port = uint32(r.Varint())
 		case 16:
-			x.Count = uint32(r.varint())
+			x.Count = uint32(r.Varint())
 		case 24:
-			x.Protocol = Protocol(r.varint())
+			x.Protocol = v1.Protocol(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PortRange) shallow() *PortRange {
+func (x *PortRange) ShallowCopy() *PortRange {
 	if x == nil {
 		return nil
 	}
@@ -215,28 +217,28 @@ func (x *PortRange) shallow() *PortRange {
 		Port:          x.Port,
 		Count:         x.Count,
 		Protocol:      x.Protocol,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PortRange) clone() *PortRange {
-	if x = x.shallow(); x == nil {
+func (x *PortRange) DeepCopy() *PortRange {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *PortRange) equal(y *PortRange) bool {
+func (x *PortRange) EqualTo(y *PortRange) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Port == y.Port &&
 		x.Count == y.Count &&
 		x.Protocol == y.Protocol &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ClusterNetwork) sizeWire() (n int) {
+func (x *ClusterNetwork) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -244,16 +246,16 @@ func (x *ClusterNetwork) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
@@ -264,82 +266,82 @@ func (x *ClusterNetwork) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ClusterNetwork) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ClusterNetwork) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 1858)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 1858)
 	}
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ClusterNetwork) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ClusterNetwork) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(NetworkSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(NetworkSpec), r.Nested())
 		case 26:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 32:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		case 1858:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ClusterNetwork) shallow() *ClusterNetwork {
+func (x *ClusterNetwork) ShallowCopy() *ClusterNetwork {
 	if x == nil {
 		return nil
 	}
@@ -351,35 +353,35 @@ func (x *ClusterNetwork) shallow() *ClusterNetwork {
 		Tags:           x.Tags,
 		ChangeRevision: x.ChangeRevision,
 		Uid:            x.Uid,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ClusterNetwork) clone() *ClusterNetwork {
-	if x = x.shallow(); x == nil {
+func (x *ClusterNetwork) DeepCopy() *ClusterNetwork {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Tags = x.Tags.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Tags = x.Tags.DeepCopy()
 	return x
 }
 
-func (x *ClusterNetwork) equal(y *ClusterNetwork) bool {
+func (x *ClusterNetwork) EqualTo(y *ClusterNetwork) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		x.Spec.equal(y.Spec) &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Spec.EqualTo(y.Spec) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
 		x.Uid == y.Uid &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FloatingAddress) sizeWire() (n int) {
+func (x *FloatingAddress) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -399,10 +401,10 @@ func (x *FloatingAddress) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.UsedBy))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.MoveTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.MoveTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.MoveTime))
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
@@ -413,89 +415,89 @@ func (x *FloatingAddress) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FloatingAddress) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FloatingAddress) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.PreviousNodeId != 0 {
-		i = putVarint(b, i, uint64(x.PreviousNodeId))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.PreviousNodeId))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.MoveTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.MoveTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.MoveTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.UsedBy) > 0 {
-		i = putString(b, i, x.UsedBy)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.UsedBy)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Verified {
-		i = putBool(b, i, x.Verified)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Verified)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *FloatingAddress) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FloatingAddress) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 32:
-			x.Verified = r.varint() != 0
+			x.Verified = r.Varint() != 0
 		case 42:
-			x.UsedBy = r.string()
+			x.UsedBy = r.Text()
 		case 50:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 58:
-			r.require(x.MoveTime == nil)
-			x.MoveTime = r.timestamp()
+			r.Require(x.MoveTime == nil)
+			x.MoveTime = r.Timestamp()
 		case 64:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 72:
-			x.PreviousNodeId = uint64(r.varint())
+			x.PreviousNodeId = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FloatingAddress) shallow() *FloatingAddress {
+func (x *FloatingAddress) ShallowCopy() *FloatingAddress {
 	if x == nil {
 		return nil
 	}
@@ -509,20 +511,20 @@ func (x *FloatingAddress) shallow() *FloatingAddress {
 		MoveTime:       x.MoveTime,
 		Revision:       x.Revision,
 		PreviousNodeId: x.PreviousNodeId,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FloatingAddress) clone() *FloatingAddress {
-	if x = x.shallow(); x == nil {
+func (x *FloatingAddress) DeepCopy() *FloatingAddress {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.MoveTime = cloneTimestamp(x.MoveTime)
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.MoveTime = wire.CloneTimestamp(x.MoveTime)
 	return x
 }
 
-func (x *FloatingAddress) equal(y *FloatingAddress) bool {
+func (x *FloatingAddress) EqualTo(y *FloatingAddress) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -531,14 +533,14 @@ func (x *FloatingAddress) equal(y *FloatingAddress) bool {
 		x.NodeId == y.NodeId &&
 		x.Verified == y.Verified &&
 		x.UsedBy == y.UsedBy &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
-		equalTimestamp(x.MoveTime, y.MoveTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.MoveTime, y.MoveTime) &&
 		x.Revision == y.Revision &&
 		x.PreviousNodeId == y.PreviousNodeId &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostNetwork) sizeWire() (n int) {
+func (x *HostNetwork) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -568,102 +570,102 @@ func (x *HostNetwork) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(e)
 	}
 	for _, v := range x.PortConflicts {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Floating {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostNetwork) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostNetwork) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Floating) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Floating[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Floating[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	for k := len(x.PortConflicts) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.PortConflicts[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.PortConflicts[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if len(x.UnreachablePeers) > 0 {
 		end := i
 		for k := len(x.UnreachablePeers) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.UnreachablePeers[k]))
+			i = wire.PutVarint(b, i, uint64(x.UnreachablePeers[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 66)
 	}
 	for k := len(x.Routes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Routes[k])
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Routes[k])
+		i = wire.PutVarint(b, i, 58)
 	}
 	for k := len(x.Addresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Addresses[k])
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Addresses[k])
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Port))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.PublicKey) > 0 {
-		i = putBytes(b, i, x.PublicKey)
-		i = putVarint(b, i, uint64(len(x.PublicKey)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.PublicKey)
+		i = wire.PutVarint(b, i, uint64(len(x.PublicKey)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Detail) > 0 {
-		i = putString(b, i, x.Detail)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Detail)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Mode != 0 {
-		i = putVarint(b, i, uint64(x.Mode))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Mode))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *HostNetwork) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostNetwork) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Mode = NetworkMode(r.varint())
+			x.Mode = NetworkMode(r.Varint())
 		case 18:
-			x.Detail = r.string()
+			x.Detail = r.Text()
 		case 26:
-			x.PublicKey = r.bytes()
+			x.PublicKey = r.Bytes()
 		case 32:
-			x.Port = uint32(r.varint())
+			x.Port = uint32(r.Varint())
 		case 50:
-			x.Addresses = append(x.Addresses, r.string())
+			x.Addresses = append(x.Addresses, r.Text())
 		case 58:
-			x.Routes = append(x.Routes, r.string())
+			x.Routes = append(x.Routes, r.Text())
 		case 66:
-			for r := r.nested(); len(r.b) > 0; {
-				x.UnreachablePeers = append(x.UnreachablePeers, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.UnreachablePeers = append(x.UnreachablePeers, uint64(r.Varint()))
 			}
 		case 74:
-			x.PortConflicts = append(x.PortConflicts, readInto(new(PortConflict), r.nested()))
+			x.PortConflicts = append(x.PortConflicts, wire.ReadInto(new(PortConflict), r.Nested()))
 		case 82:
-			x.Floating = append(x.Floating, readInto(new(FloatingReport), r.nested()))
+			x.Floating = append(x.Floating, wire.ReadInto(new(FloatingReport), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostNetwork) shallow() *HostNetwork {
+func (x *HostNetwork) ShallowCopy() *HostNetwork {
 	if x == nil {
 		return nil
 	}
@@ -672,30 +674,30 @@ func (x *HostNetwork) shallow() *HostNetwork {
 		Detail:           x.Detail,
 		PublicKey:        x.PublicKey,
 		Port:             x.Port,
-		Addresses:        cloneList(x.Addresses),
-		Routes:           cloneList(x.Routes),
-		UnreachablePeers: cloneList(x.UnreachablePeers),
-		PortConflicts:    cloneList(x.PortConflicts),
-		Floating:         cloneList(x.Floating),
-		unknownFields:    cloneList(x.unknownFields),
+		Addresses:        wire.CloneList(x.Addresses),
+		Routes:           wire.CloneList(x.Routes),
+		UnreachablePeers: wire.CloneList(x.UnreachablePeers),
+		PortConflicts:    wire.CloneList(x.PortConflicts),
+		Floating:         wire.CloneList(x.Floating),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostNetwork) clone() *HostNetwork {
-	if x = x.shallow(); x == nil {
+func (x *HostNetwork) DeepCopy() *HostNetwork {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.PublicKey = cloneList(x.PublicKey)
+	x.PublicKey = wire.CloneList(x.PublicKey)
 	for i, v := range x.PortConflicts {
-		x.PortConflicts[i] = v.clone()
+		x.PortConflicts[i] = v.DeepCopy()
 	}
 	for i, v := range x.Floating {
-		x.Floating[i] = v.clone()
+		x.Floating[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *HostNetwork) equal(y *HostNetwork) bool {
+func (x *HostNetwork) EqualTo(y *HostNetwork) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -727,7 +729,7 @@ func (x *HostNetwork) equal(y *HostNetwork) bool {
 		return false
 	}
 	for i, v := range x.PortConflicts {
-		if !(v.equal(y.PortConflicts[i])) {
+		if !(v.EqualTo(y.PortConflicts[i])) {
 			return false
 		}
 	}
@@ -735,18 +737,18 @@ func (x *HostNetwork) equal(y *HostNetwork) bool {
 		return false
 	}
 	for i, v := range x.Floating {
-		if !(v.equal(y.Floating[i])) {
+		if !(v.EqualTo(y.Floating[i])) {
 			return false
 		}
 	}
 	return x.Mode == y.Mode &&
 		x.Detail == y.Detail &&
-		equalList(x.PublicKey, y.PublicKey) &&
+		wire.EqualList(x.PublicKey, y.PublicKey) &&
 		x.Port == y.Port &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FloatingReport) sizeWire() (n int) {
+func (x *FloatingReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -762,43 +764,43 @@ func (x *FloatingReport) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FloatingReport) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FloatingReport) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.UsedBy) > 0 {
-		i = putString(b, i, x.UsedBy)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.UsedBy)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Held {
-		i = putBool(b, i, x.Held)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Held)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *FloatingReport) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FloatingReport) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 16:
-			x.Held = r.varint() != 0
+			x.Held = r.Varint() != 0
 		case 26:
-			x.UsedBy = r.string()
+			x.UsedBy = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FloatingReport) shallow() *FloatingReport {
+func (x *FloatingReport) ShallowCopy() *FloatingReport {
 	if x == nil {
 		return nil
 	}
@@ -806,28 +808,28 @@ func (x *FloatingReport) shallow() *FloatingReport {
 		Uid:           x.Uid,
 		Held:          x.Held,
 		UsedBy:        x.UsedBy,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FloatingReport) clone() *FloatingReport {
-	if x = x.shallow(); x == nil {
+func (x *FloatingReport) DeepCopy() *FloatingReport {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *FloatingReport) equal(y *FloatingReport) bool {
+func (x *FloatingReport) EqualTo(y *FloatingReport) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Uid == y.Uid &&
 		x.Held == y.Held &&
 		x.UsedBy == y.UsedBy &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *NetworkTable) sizeWire() (n int) {
+func (x *NetworkTable) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -838,19 +840,19 @@ func (x *NetworkTable) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	if x.Config != nil {
-		n += 1 + protowire.SizeBytes(x.Config.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Config.SizeWire())
 	}
 	for _, v := range x.Networks {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Peers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Endpoints {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.FloatingAddresses {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.RemovedNetworks {
 		n += 1 + protowire.SizeBytes(len(v))
@@ -871,118 +873,118 @@ func (x *NetworkTable) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NetworkTable) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkTable) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.RemovedFloatingAddresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RemovedFloatingAddresses[k])
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.RemovedFloatingAddresses[k])
+		i = wire.PutVarint(b, i, 90)
 	}
 	for k := len(x.RemovedEndpoints) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RemovedEndpoints[k])
-		i = putVarint(b, i, 82)
+		i = wire.PutString(b, i, x.RemovedEndpoints[k])
+		i = wire.PutVarint(b, i, 82)
 	}
 	if len(x.RemovedPeers) > 0 {
 		end := i
 		for k := len(x.RemovedPeers) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.RemovedPeers[k]))
+			i = wire.PutVarint(b, i, uint64(x.RemovedPeers[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 74)
 	}
 	for k := len(x.RemovedNetworks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RemovedNetworks[k])
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.RemovedNetworks[k])
+		i = wire.PutVarint(b, i, 66)
 	}
 	for k := len(x.FloatingAddresses) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.FloatingAddresses[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.FloatingAddresses[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	for k := len(x.Endpoints) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Endpoints[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Endpoints[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	for k := len(x.Peers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Peers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Peers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Networks) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Networks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Networks[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Config != nil {
 		{
 			end := i
-			i = x.Config.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Config.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Full {
-		i = putBool(b, i, x.Full)
-		i = putVarint(b, i, 8)
+		i = wire.PutBool(b, i, x.Full)
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *NetworkTable) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *NetworkTable) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Full = r.varint() != 0
+			x.Full = r.Varint() != 0
 		case 16:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 26:
-			r.require(x.Config == nil)
-			x.Config = readInto(new(NetworkConfig), r.nested())
+			r.Require(x.Config == nil)
+			x.Config = wire.ReadInto(new(NetworkConfig), r.Nested())
 		case 34:
-			x.Networks = append(x.Networks, readInto(new(ClusterNetwork), r.nested()))
+			x.Networks = append(x.Networks, wire.ReadInto(new(ClusterNetwork), r.Nested()))
 		case 42:
-			x.Peers = append(x.Peers, readInto(new(Peer), r.nested()))
+			x.Peers = append(x.Peers, wire.ReadInto(new(Peer), r.Nested()))
 		case 50:
-			x.Endpoints = append(x.Endpoints, readInto(new(Endpoint), r.nested()))
+			x.Endpoints = append(x.Endpoints, wire.ReadInto(new(Endpoint), r.Nested()))
 		case 58:
-			x.FloatingAddresses = append(x.FloatingAddresses, readInto(new(FloatingAddress), r.nested()))
+			x.FloatingAddresses = append(x.FloatingAddresses, wire.ReadInto(new(FloatingAddress), r.Nested()))
 		case 66:
-			x.RemovedNetworks = append(x.RemovedNetworks, r.string())
+			x.RemovedNetworks = append(x.RemovedNetworks, r.Text())
 		case 74:
-			for r := r.nested(); len(r.b) > 0; {
-				x.RemovedPeers = append(x.RemovedPeers, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.RemovedPeers = append(x.RemovedPeers, uint64(r.Varint()))
 			}
 		case 82:
-			x.RemovedEndpoints = append(x.RemovedEndpoints, r.string())
+			x.RemovedEndpoints = append(x.RemovedEndpoints, r.Text())
 		case 90:
-			x.RemovedFloatingAddresses = append(x.RemovedFloatingAddresses, r.string())
+			x.RemovedFloatingAddresses = append(x.RemovedFloatingAddresses, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *NetworkTable) shallow() *NetworkTable {
+func (x *NetworkTable) ShallowCopy() *NetworkTable {
 	if x == nil {
 		return nil
 	}
@@ -990,39 +992,39 @@ func (x *NetworkTable) shallow() *NetworkTable {
 		Full:                     x.Full,
 		Revision:                 x.Revision,
 		Config:                   x.Config,
-		Networks:                 cloneList(x.Networks),
-		Peers:                    cloneList(x.Peers),
-		Endpoints:                cloneList(x.Endpoints),
-		FloatingAddresses:        cloneList(x.FloatingAddresses),
-		RemovedNetworks:          cloneList(x.RemovedNetworks),
-		RemovedPeers:             cloneList(x.RemovedPeers),
-		RemovedEndpoints:         cloneList(x.RemovedEndpoints),
-		RemovedFloatingAddresses: cloneList(x.RemovedFloatingAddresses),
-		unknownFields:            cloneList(x.unknownFields),
+		Networks:                 wire.CloneList(x.Networks),
+		Peers:                    wire.CloneList(x.Peers),
+		Endpoints:                wire.CloneList(x.Endpoints),
+		FloatingAddresses:        wire.CloneList(x.FloatingAddresses),
+		RemovedNetworks:          wire.CloneList(x.RemovedNetworks),
+		RemovedPeers:             wire.CloneList(x.RemovedPeers),
+		RemovedEndpoints:         wire.CloneList(x.RemovedEndpoints),
+		RemovedFloatingAddresses: wire.CloneList(x.RemovedFloatingAddresses),
+		unknownFields:            wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *NetworkTable) clone() *NetworkTable {
-	if x = x.shallow(); x == nil {
+func (x *NetworkTable) DeepCopy() *NetworkTable {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Config = x.Config.clone()
+	x.Config = x.Config.DeepCopy()
 	for i, v := range x.Networks {
-		x.Networks[i] = v.clone()
+		x.Networks[i] = v.DeepCopy()
 	}
 	for i, v := range x.Peers {
-		x.Peers[i] = v.clone()
+		x.Peers[i] = v.DeepCopy()
 	}
 	for i, v := range x.Endpoints {
-		x.Endpoints[i] = v.clone()
+		x.Endpoints[i] = v.DeepCopy()
 	}
 	for i, v := range x.FloatingAddresses {
-		x.FloatingAddresses[i] = v.clone()
+		x.FloatingAddresses[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *NetworkTable) equal(y *NetworkTable) bool {
+func (x *NetworkTable) EqualTo(y *NetworkTable) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1030,7 +1032,7 @@ func (x *NetworkTable) equal(y *NetworkTable) bool {
 		return false
 	}
 	for i, v := range x.Networks {
-		if !(v.equal(y.Networks[i])) {
+		if !(v.EqualTo(y.Networks[i])) {
 			return false
 		}
 	}
@@ -1038,7 +1040,7 @@ func (x *NetworkTable) equal(y *NetworkTable) bool {
 		return false
 	}
 	for i, v := range x.Peers {
-		if !(v.equal(y.Peers[i])) {
+		if !(v.EqualTo(y.Peers[i])) {
 			return false
 		}
 	}
@@ -1046,7 +1048,7 @@ func (x *NetworkTable) equal(y *NetworkTable) bool {
 		return false
 	}
 	for i, v := range x.Endpoints {
-		if !(v.equal(y.Endpoints[i])) {
+		if !(v.EqualTo(y.Endpoints[i])) {
 			return false
 		}
 	}
@@ -1054,7 +1056,7 @@ func (x *NetworkTable) equal(y *NetworkTable) bool {
 		return false
 	}
 	for i, v := range x.FloatingAddresses {
-		if !(v.equal(y.FloatingAddresses[i])) {
+		if !(v.EqualTo(y.FloatingAddresses[i])) {
 			return false
 		}
 	}
@@ -1092,11 +1094,11 @@ func (x *NetworkTable) equal(y *NetworkTable) bool {
 	}
 	return x.Full == y.Full &&
 		x.Revision == y.Revision &&
-		x.Config.equal(y.Config) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Config.EqualTo(y.Config) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *NetworkConfig) sizeWire() (n int) {
+func (x *NetworkConfig) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1112,43 +1114,43 @@ func (x *NetworkConfig) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NetworkConfig) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkConfig) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.BlockLan {
-		i = putBool(b, i, x.BlockLan)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.BlockLan)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Cidr6) > 0 {
-		i = putString(b, i, x.Cidr6)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Cidr6)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Cidr) > 0 {
-		i = putString(b, i, x.Cidr)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Cidr)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *NetworkConfig) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *NetworkConfig) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Cidr = r.string()
+			x.Cidr = r.Text()
 		case 18:
-			x.Cidr6 = r.string()
+			x.Cidr6 = r.Text()
 		case 24:
-			x.BlockLan = r.varint() != 0
+			x.BlockLan = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *NetworkConfig) shallow() *NetworkConfig {
+func (x *NetworkConfig) ShallowCopy() *NetworkConfig {
 	if x == nil {
 		return nil
 	}
@@ -1156,28 +1158,28 @@ func (x *NetworkConfig) shallow() *NetworkConfig {
 		Cidr:          x.Cidr,
 		Cidr6:         x.Cidr6,
 		BlockLan:      x.BlockLan,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *NetworkConfig) clone() *NetworkConfig {
-	if x = x.shallow(); x == nil {
+func (x *NetworkConfig) DeepCopy() *NetworkConfig {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *NetworkConfig) equal(y *NetworkConfig) bool {
+func (x *NetworkConfig) EqualTo(y *NetworkConfig) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Cidr == y.Cidr &&
 		x.Cidr6 == y.Cidr6 &&
 		x.BlockLan == y.BlockLan &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Peer) sizeWire() (n int) {
+func (x *Peer) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1214,86 +1216,86 @@ func (x *Peer) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Peer) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Peer) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Suspect {
-		i = putBool(b, i, x.Suspect)
-		i = putVarint(b, i, 88)
+		i = wire.PutBool(b, i, x.Suspect)
+		i = wire.PutVarint(b, i, 88)
 	}
 	if len(x.TunnelAddress6) > 0 {
-		i = putString(b, i, x.TunnelAddress6)
-		i = putVarint(b, i, 82)
+		i = wire.PutString(b, i, x.TunnelAddress6)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if len(x.TunnelAddress) > 0 {
-		i = putString(b, i, x.TunnelAddress)
-		i = putVarint(b, i, 74)
+		i = wire.PutString(b, i, x.TunnelAddress)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Port))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if len(x.PublicKey) > 0 {
-		i = putBytes(b, i, x.PublicKey)
-		i = putVarint(b, i, uint64(len(x.PublicKey)))
-		i = putVarint(b, i, 50)
+		i = wire.PutBytes(b, i, x.PublicKey)
+		i = wire.PutVarint(b, i, uint64(len(x.PublicKey)))
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Mode != 0 {
-		i = putVarint(b, i, uint64(x.Mode))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Mode))
+		i = wire.PutVarint(b, i, 40)
 	}
 	for k := len(x.Addresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Addresses[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Addresses[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Peer) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Peer) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 26:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 34:
-			x.Addresses = append(x.Addresses, r.string())
+			x.Addresses = append(x.Addresses, r.Text())
 		case 40:
-			x.Mode = NetworkMode(r.varint())
+			x.Mode = NetworkMode(r.Varint())
 		case 50:
-			x.PublicKey = r.bytes()
+			x.PublicKey = r.Bytes()
 		case 56:
-			x.Port = uint32(r.varint())
+			x.Port = uint32(r.Varint())
 		case 74:
-			x.TunnelAddress = r.string()
+			x.TunnelAddress = r.Text()
 		case 82:
-			x.TunnelAddress6 = r.string()
+			x.TunnelAddress6 = r.Text()
 		case 88:
-			x.Suspect = r.varint() != 0
+			x.Suspect = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Peer) shallow() *Peer {
+func (x *Peer) ShallowCopy() *Peer {
 	if x == nil {
 		return nil
 	}
@@ -1301,26 +1303,26 @@ func (x *Peer) shallow() *Peer {
 		NodeId:         x.NodeId,
 		Name:           x.Name,
 		Address:        x.Address,
-		Addresses:      cloneList(x.Addresses),
+		Addresses:      wire.CloneList(x.Addresses),
 		Mode:           x.Mode,
 		PublicKey:      x.PublicKey,
 		Port:           x.Port,
 		TunnelAddress:  x.TunnelAddress,
 		TunnelAddress6: x.TunnelAddress6,
 		Suspect:        x.Suspect,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Peer) clone() *Peer {
-	if x = x.shallow(); x == nil {
+func (x *Peer) DeepCopy() *Peer {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.PublicKey = cloneList(x.PublicKey)
+	x.PublicKey = wire.CloneList(x.PublicKey)
 	return x
 }
 
-func (x *Peer) equal(y *Peer) bool {
+func (x *Peer) EqualTo(y *Peer) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1336,15 +1338,15 @@ func (x *Peer) equal(y *Peer) bool {
 		x.Name == y.Name &&
 		x.Address == y.Address &&
 		x.Mode == y.Mode &&
-		equalList(x.PublicKey, y.PublicKey) &&
+		wire.EqualList(x.PublicKey, y.PublicKey) &&
 		x.Port == y.Port &&
 		x.TunnelAddress == y.TunnelAddress &&
 		x.TunnelAddress6 == y.TunnelAddress6 &&
 		x.Suspect == y.Suspect &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Endpoint) sizeWire() (n int) {
+func (x *Endpoint) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1358,7 +1360,7 @@ func (x *Endpoint) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
 	}
 	for _, v := range x.Interfaces {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Stopped {
 		n += 1 + 1
@@ -1375,77 +1377,77 @@ func (x *Endpoint) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Endpoint) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Endpoint) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.PortsReleased {
-		i = putBool(b, i, x.PortsReleased)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.PortsReleased)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Replica != 0 {
-		i = putVarint(b, i, uint64(x.Replica))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Replica))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if len(x.Service) > 0 {
-		i = putString(b, i, x.Service)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Service)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Stopped {
-		i = putBool(b, i, x.Stopped)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Stopped)
+		i = wire.PutVarint(b, i, 40)
 	}
 	for k := len(x.Interfaces) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Interfaces[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Interfaces[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Endpoint) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Endpoint) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 34:
-			x.Interfaces = append(x.Interfaces, readInto(new(EndpointInterface), r.nested()))
+			x.Interfaces = append(x.Interfaces, wire.ReadInto(new(EndpointInterface), r.Nested()))
 		case 40:
-			x.Stopped = r.varint() != 0
+			x.Stopped = r.Varint() != 0
 		case 50:
-			x.Service = r.string()
+			x.Service = r.Text()
 		case 56:
-			x.Replica = ReplicaState(r.varint())
+			x.Replica = ReplicaState(r.Varint())
 		case 64:
-			x.PortsReleased = r.varint() != 0
+			x.PortsReleased = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Endpoint) shallow() *Endpoint {
+func (x *Endpoint) ShallowCopy() *Endpoint {
 	if x == nil {
 		return nil
 	}
@@ -1453,26 +1455,26 @@ func (x *Endpoint) shallow() *Endpoint {
 		Uid:           x.Uid,
 		Name:          x.Name,
 		NodeId:        x.NodeId,
-		Interfaces:    cloneList(x.Interfaces),
+		Interfaces:    wire.CloneList(x.Interfaces),
 		Stopped:       x.Stopped,
 		Service:       x.Service,
 		Replica:       x.Replica,
 		PortsReleased: x.PortsReleased,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Endpoint) clone() *Endpoint {
-	if x = x.shallow(); x == nil {
+func (x *Endpoint) DeepCopy() *Endpoint {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Interfaces {
-		x.Interfaces[i] = v.clone()
+		x.Interfaces[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Endpoint) equal(y *Endpoint) bool {
+func (x *Endpoint) EqualTo(y *Endpoint) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1480,7 +1482,7 @@ func (x *Endpoint) equal(y *Endpoint) bool {
 		return false
 	}
 	for i, v := range x.Interfaces {
-		if !(v.equal(y.Interfaces[i])) {
+		if !(v.EqualTo(y.Interfaces[i])) {
 			return false
 		}
 	}
@@ -1491,10 +1493,10 @@ func (x *Endpoint) equal(y *Endpoint) bool {
 		x.Service == y.Service &&
 		x.Replica == y.Replica &&
 		x.PortsReleased == y.PortsReleased &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *EndpointInterface) sizeWire() (n int) {
+func (x *EndpointInterface) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1514,7 +1516,7 @@ func (x *EndpointInterface) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Ports {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Detached {
 		n += 1 + 1
@@ -1528,83 +1530,83 @@ func (x *EndpointInterface) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *EndpointInterface) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *EndpointInterface) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.ServiceAddress6) > 0 {
-		i = putString(b, i, x.ServiceAddress6)
-		i = putVarint(b, i, 74)
+		i = wire.PutString(b, i, x.ServiceAddress6)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if len(x.ServiceAddress) > 0 {
-		i = putString(b, i, x.ServiceAddress)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.ServiceAddress)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Detached {
-		i = putBool(b, i, x.Detached)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.Detached)
+		i = wire.PutVarint(b, i, 56)
 	}
 	for k := len(x.Ports) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Ports[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Ports[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	for k := len(x.Aliases) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Aliases[k])
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Aliases[k])
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Address6) > 0 {
-		i = putString(b, i, x.Address6)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Address6)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Mac)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Network) > 0 {
-		i = putString(b, i, x.Network)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Network)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *EndpointInterface) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *EndpointInterface) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Network = r.string()
+			x.Network = r.Text()
 		case 18:
-			x.Mac = r.string()
+			x.Mac = r.Text()
 		case 26:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 34:
-			x.Address6 = r.string()
+			x.Address6 = r.Text()
 		case 42:
-			x.Aliases = append(x.Aliases, r.string())
+			x.Aliases = append(x.Aliases, r.Text())
 		case 50:
-			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
+			x.Ports = append(x.Ports, wire.ReadInto(new(v1.PortForward), r.Nested()))
 		case 56:
-			x.Detached = r.varint() != 0
+			x.Detached = r.Varint() != 0
 		case 66:
-			x.ServiceAddress = r.string()
+			x.ServiceAddress = r.Text()
 		case 74:
-			x.ServiceAddress6 = r.string()
+			x.ServiceAddress6 = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *EndpointInterface) shallow() *EndpointInterface {
+func (x *EndpointInterface) ShallowCopy() *EndpointInterface {
 	if x == nil {
 		return nil
 	}
@@ -1613,26 +1615,26 @@ func (x *EndpointInterface) shallow() *EndpointInterface {
 		Mac:             x.Mac,
 		Address:         x.Address,
 		Address6:        x.Address6,
-		Aliases:         cloneList(x.Aliases),
-		Ports:           cloneList(x.Ports),
+		Aliases:         wire.CloneList(x.Aliases),
+		Ports:           wire.CloneList(x.Ports),
 		Detached:        x.Detached,
 		ServiceAddress:  x.ServiceAddress,
 		ServiceAddress6: x.ServiceAddress6,
-		unknownFields:   cloneList(x.unknownFields),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *EndpointInterface) clone() *EndpointInterface {
-	if x = x.shallow(); x == nil {
+func (x *EndpointInterface) DeepCopy() *EndpointInterface {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Ports {
-		x.Ports[i] = v.clone()
+		x.Ports[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *EndpointInterface) equal(y *EndpointInterface) bool {
+func (x *EndpointInterface) EqualTo(y *EndpointInterface) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1648,7 +1650,7 @@ func (x *EndpointInterface) equal(y *EndpointInterface) bool {
 		return false
 	}
 	for i, v := range x.Ports {
-		if !(v.equal(y.Ports[i])) {
+		if !(v.EqualTo(y.Ports[i])) {
 			return false
 		}
 	}
@@ -1659,10 +1661,10 @@ func (x *EndpointInterface) equal(y *EndpointInterface) bool {
 		x.Detached == y.Detached &&
 		x.ServiceAddress == y.ServiceAddress &&
 		x.ServiceAddress6 == y.ServiceAddress6 &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *NetworkCursor) sizeWire() (n int) {
+func (x *NetworkCursor) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1675,131 +1677,131 @@ func (x *NetworkCursor) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NetworkCursor) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkCursor) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Removals != 0 {
-		i = putVarint(b, i, uint64(x.Removals))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Removals))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Rows != 0 {
-		i = putVarint(b, i, uint64(x.Rows))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Rows))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *NetworkCursor) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *NetworkCursor) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Rows = uint64(r.varint())
+			x.Rows = uint64(r.Varint())
 		case 16:
-			x.Removals = uint64(r.varint())
+			x.Removals = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *NetworkCursor) shallow() *NetworkCursor {
+func (x *NetworkCursor) ShallowCopy() *NetworkCursor {
 	if x == nil {
 		return nil
 	}
 	return &NetworkCursor{
 		Rows:          x.Rows,
 		Removals:      x.Removals,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *NetworkCursor) clone() *NetworkCursor {
-	if x = x.shallow(); x == nil {
+func (x *NetworkCursor) DeepCopy() *NetworkCursor {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *NetworkCursor) equal(y *NetworkCursor) bool {
+func (x *NetworkCursor) EqualTo(y *NetworkCursor) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Rows == y.Rows &&
 		x.Removals == y.Removals &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *NetworkPage) sizeWire() (n int) {
+func (x *NetworkPage) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.From != nil {
-		n += 1 + protowire.SizeBytes(x.From.sizeWire())
+		n += 1 + protowire.SizeBytes(x.From.SizeWire())
 	}
 	if x.To != nil {
-		n += 1 + protowire.SizeBytes(x.To.sizeWire())
+		n += 1 + protowire.SizeBytes(x.To.SizeWire())
 	}
 	if x.Table != nil {
-		n += 1 + protowire.SizeBytes(x.Table.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Table.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NetworkPage) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkPage) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Table != nil {
 		{
 			end := i
-			i = x.Table.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Table.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.To != nil {
 		{
 			end := i
-			i = x.To.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.To.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.From != nil {
 		{
 			end := i
-			i = x.From.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.From.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *NetworkPage) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *NetworkPage) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.From == nil)
-			x.From = readInto(new(NetworkCursor), r.nested())
+			r.Require(x.From == nil)
+			x.From = wire.ReadInto(new(NetworkCursor), r.Nested())
 		case 18:
-			r.require(x.To == nil)
-			x.To = readInto(new(NetworkCursor), r.nested())
+			r.Require(x.To == nil)
+			x.To = wire.ReadInto(new(NetworkCursor), r.Nested())
 		case 26:
-			r.require(x.Table == nil)
-			x.Table = readInto(new(NetworkTable), r.nested())
+			r.Require(x.Table == nil)
+			x.Table = wire.ReadInto(new(NetworkTable), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *NetworkPage) shallow() *NetworkPage {
+func (x *NetworkPage) ShallowCopy() *NetworkPage {
 	if x == nil {
 		return nil
 	}
@@ -1807,26 +1809,26 @@ func (x *NetworkPage) shallow() *NetworkPage {
 		From:          x.From,
 		To:            x.To,
 		Table:         x.Table,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *NetworkPage) clone() *NetworkPage {
-	if x = x.shallow(); x == nil {
+func (x *NetworkPage) DeepCopy() *NetworkPage {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.From = x.From.clone()
-	x.To = x.To.clone()
-	x.Table = x.Table.clone()
+	x.From = x.From.DeepCopy()
+	x.To = x.To.DeepCopy()
+	x.Table = x.Table.DeepCopy()
 	return x
 }
 
-func (x *NetworkPage) equal(y *NetworkPage) bool {
+func (x *NetworkPage) EqualTo(y *NetworkPage) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.From.equal(y.From) &&
-		x.To.equal(y.To) &&
-		x.Table.equal(y.Table) &&
-		equalList(x.unknownFields, y.unknownFields)
+	return x.From.EqualTo(y.From) &&
+		x.To.EqualTo(y.To) &&
+		x.Table.EqualTo(y.Table) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

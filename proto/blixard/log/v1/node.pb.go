@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -507,7 +508,7 @@ func (x *HostFacts) GetHostOnly() bool {
 // UnusableHypervisor is a hypervisor that a host can't use now.
 type UnusableHypervisor struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
-	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Hypervisor v1.Hypervisor          `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The error of its test, for people.
 	Why           string `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -544,11 +545,11 @@ func (*UnusableHypervisor) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *UnusableHypervisor) GetHypervisor() Hypervisor {
+func (x *UnusableHypervisor) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *UnusableHypervisor) GetWhy() string {
@@ -760,7 +761,7 @@ func (x *KVM) GetWhy() string {
 
 type HypervisorFact struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
-	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Hypervisor v1.Hypervisor          `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	Version    string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// Hardware virtualisation was tried and is fast.
 	Kvm bool `protobuf:"varint,3,opt,name=kvm,proto3" json:"kvm,omitempty"`
@@ -800,11 +801,11 @@ func (*HypervisorFact) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *HypervisorFact) GetHypervisor() Hypervisor {
+func (x *HypervisorFact) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *HypervisorFact) GetVersion() string {
@@ -1614,7 +1615,7 @@ var File_blixard_log_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/network.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
+	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/network.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
 	"\tResources\x12\x14\n" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
@@ -1653,10 +1654,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"b\n" +
-	"\x12UnusableHypervisor\x12:\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"^\n" +
+	"\x12UnusableHypervisor\x126\n" +
 	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\"H\n" +
 	"\fDiskShortage\x12\x19\n" +
@@ -1674,10 +1675,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"jailer_why\x18\x06 \x01(\tR\tjailerWhy\"/\n" +
 	"\x03KVM\x12\x16\n" +
 	"\x06usable\x18\x01 \x01(\bR\x06usable\x12\x10\n" +
-	"\x03why\x18\x02 \x01(\tR\x03why\"\xb8\x01\n" +
-	"\x0eHypervisorFact\x12:\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\"\xb4\x01\n" +
+	"\x0eHypervisorFact\x126\n" +
 	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
@@ -1815,7 +1816,7 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(*DrainMove)(nil),             // 15: blixard.log.v1.DrainMove
 	nil,                           // 16: blixard.log.v1.HostFacts.LabelsEntry
 	(*Device)(nil),                // 17: blixard.log.v1.Device
-	(Hypervisor)(0),               // 18: blixard.log.v1.Hypervisor
+	(v1.Hypervisor)(0),            // 18: blixard.v1.Hypervisor
 	(Capability)(0),               // 19: blixard.log.v1.Capability
 	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
 	(*VolumeReport)(nil),          // 21: blixard.log.v1.VolumeReport
@@ -1831,8 +1832,8 @@ var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	7,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
 	6,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
 	5,  // 7: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
-	18, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	18, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	18, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	18, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
 	19, // 10: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
 	0,  // 11: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
 	4,  // 12: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts

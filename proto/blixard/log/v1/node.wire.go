@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4710) + uint(4710-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4725) + uint(4725-len(file_blixard_log_v1_node_proto_rawDesc))
 
-func (x *Resources) sizeWire() (n int) {
+func (x *Resources) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -25,43 +27,43 @@ func (x *Resources) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Resources) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Resources) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.DiskMib != 0 {
-		i = putVarint(b, i, uint64(x.DiskMib))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.DiskMib))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.MemoryMib))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Vcpus != 0 {
-		i = putVarint(b, i, uint64(x.Vcpus))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Vcpus))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Resources) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Resources) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Vcpus = uint32(r.varint())
+			x.Vcpus = uint32(r.Varint())
 		case 16:
-			x.MemoryMib = uint64(r.varint())
+			x.MemoryMib = uint64(r.Varint())
 		case 24:
-			x.DiskMib = uint64(r.varint())
+			x.DiskMib = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Resources) shallow() *Resources {
+func (x *Resources) ShallowCopy() *Resources {
 	if x == nil {
 		return nil
 	}
@@ -69,36 +71,36 @@ func (x *Resources) shallow() *Resources {
 		Vcpus:         x.Vcpus,
 		MemoryMib:     x.MemoryMib,
 		DiskMib:       x.DiskMib,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Resources) clone() *Resources {
-	if x = x.shallow(); x == nil {
+func (x *Resources) DeepCopy() *Resources {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Resources) equal(y *Resources) bool {
+func (x *Resources) EqualTo(y *Resources) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Vcpus == y.Vcpus &&
 		x.MemoryMib == y.MemoryMib &&
 		x.DiskMib == y.DiskMib &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostFacts) sizeWire() (n int) {
+func (x *HostFacts) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Capacity != nil {
-		n += 1 + protowire.SizeBytes(x.Capacity.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Capacity.SizeWire())
 	}
 	for _, v := range x.Hypervisors {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for k, v := range x.Labels {
 		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
@@ -117,10 +119,10 @@ func (x *HostFacts) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Kvm != nil {
-		n += 1 + protowire.SizeBytes(x.Kvm.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Kvm.SizeWire())
 	}
 	for _, v := range x.UnusableHypervisors {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Bridges {
 		n += 2 + 1
@@ -135,10 +137,10 @@ func (x *HostFacts) sizeWire() (n int) {
 		n += 2 + 1
 	}
 	for _, v := range x.Devices {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Isolation != nil {
-		n += 2 + protowire.SizeBytes(x.Isolation.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Isolation.SizeWire())
 	}
 	if x.Shares {
 		n += 2 + 1
@@ -153,7 +155,7 @@ func (x *HostFacts) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(x.PortSpace))
 	}
 	if x.DiskShortage != nil {
-		n += 2 + protowire.SizeBytes(x.DiskShortage.sizeWire())
+		n += 2 + protowire.SizeBytes(x.DiskShortage.SizeWire())
 	}
 	if x.DiskHangs {
 		n += 2 + 1
@@ -164,249 +166,249 @@ func (x *HostFacts) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostFacts) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostFacts) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.HostOnly {
-		i = putBool(b, i, x.HostOnly)
-		i = putVarint(b, i, 3520)
+		i = wire.PutBool(b, i, x.HostOnly)
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if x.DiskHangs {
-		i = putBool(b, i, x.DiskHangs)
-		i = putVarint(b, i, 1768)
+		i = wire.PutBool(b, i, x.DiskHangs)
+		i = wire.PutVarint(b, i, 1768)
 	}
 	if x.DiskShortage != nil {
 		{
 			end := i
-			i = x.DiskShortage.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.DiskShortage.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1762)
+		i = wire.PutVarint(b, i, 1762)
 	}
 	if len(x.PortSpace) > 0 {
-		i = putString(b, i, x.PortSpace)
-		i = putVarint(b, i, 1466)
+		i = wire.PutString(b, i, x.PortSpace)
+		i = wire.PutVarint(b, i, 1466)
 	}
 	for k := len(x.AllowPaths) - 1; k >= 0; k-- {
-		i = putString(b, i, x.AllowPaths[k])
-		i = putVarint(b, i, 1458)
+		i = wire.PutString(b, i, x.AllowPaths[k])
+		i = wire.PutVarint(b, i, 1458)
 	}
 	if len(x.SharesWhy) > 0 {
-		i = putString(b, i, x.SharesWhy)
-		i = putVarint(b, i, 1450)
+		i = wire.PutString(b, i, x.SharesWhy)
+		i = wire.PutVarint(b, i, 1450)
 	}
 	if x.Shares {
-		i = putBool(b, i, x.Shares)
-		i = putVarint(b, i, 1440)
+		i = wire.PutBool(b, i, x.Shares)
+		i = wire.PutVarint(b, i, 1440)
 	}
 	if x.Isolation != nil {
 		{
 			end := i
-			i = x.Isolation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Isolation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1202)
+		i = wire.PutVarint(b, i, 1202)
 	}
 	for k := len(x.Devices) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Devices[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Devices[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 722)
+		i = wire.PutVarint(b, i, 722)
 	}
 	if x.DiskFiles {
-		i = putBool(b, i, x.DiskFiles)
-		i = putVarint(b, i, 664)
+		i = wire.PutBool(b, i, x.DiskFiles)
+		i = wire.PutVarint(b, i, 664)
 	}
 	if x.BridgeHelper {
-		i = putBool(b, i, x.BridgeHelper)
-		i = putVarint(b, i, 656)
+		i = wire.PutBool(b, i, x.BridgeHelper)
+		i = wire.PutVarint(b, i, 656)
 	}
 	for k := len(x.Links) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Links[k])
-		i = putVarint(b, i, 650)
+		i = wire.PutString(b, i, x.Links[k])
+		i = wire.PutVarint(b, i, 650)
 	}
 	if x.Bridges {
-		i = putBool(b, i, x.Bridges)
-		i = putVarint(b, i, 640)
+		i = wire.PutBool(b, i, x.Bridges)
+		i = wire.PutVarint(b, i, 640)
 	}
 	for k := len(x.UnusableHypervisors) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.UnusableHypervisors[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.UnusableHypervisors[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.Kvm != nil {
 		{
 			end := i
-			i = x.Kvm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Kvm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Nix {
-		i = putBool(b, i, x.Nix)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.Nix)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.HoldsForks {
-		i = putBool(b, i, x.HoldsForks)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.HoldsForks)
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.MachineIds) - 1; k >= 0; k-- {
-		i = putString(b, i, x.MachineIds[k])
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.MachineIds[k])
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Labels) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Labels) {
+		for _, k := range wire.Backward(few[:0], x.Labels) {
 			end := i
-			i = putString(b, i, x.Labels[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 26)
+			i = wire.PutString(b, i, x.Labels[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 26)
 		}
 	}
 	for k := len(x.Hypervisors) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Hypervisors[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Hypervisors[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Capacity != nil {
 		{
 			end := i
-			i = x.Capacity.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Capacity.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *HostFacts) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostFacts) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Capacity == nil)
-			x.Capacity = readInto(new(Resources), r.nested())
+			r.Require(x.Capacity == nil)
+			x.Capacity = wire.ReadInto(new(Resources), r.Nested())
 		case 18:
-			x.Hypervisors = append(x.Hypervisors, readInto(new(HypervisorFact), r.nested()))
+			x.Hypervisors = append(x.Hypervisors, wire.ReadInto(new(HypervisorFact), r.Nested()))
 		case 26:
-			r.mapEntry(&x.Labels)
+			r.MapEntry(&x.Labels)
 		case 34:
-			x.Version = r.string()
+			x.Version = r.Text()
 		case 42:
-			x.MachineIds = append(x.MachineIds, r.string())
+			x.MachineIds = append(x.MachineIds, r.Text())
 		case 48:
-			x.HoldsForks = r.varint() != 0
+			x.HoldsForks = r.Varint() != 0
 		case 64:
-			x.Nix = r.varint() != 0
+			x.Nix = r.Varint() != 0
 		case 74:
-			r.require(x.Kvm == nil)
-			x.Kvm = readInto(new(KVM), r.nested())
+			r.Require(x.Kvm == nil)
+			x.Kvm = wire.ReadInto(new(KVM), r.Nested())
 		case 640:
-			x.Bridges = r.varint() != 0
+			x.Bridges = r.Varint() != 0
 		case 650:
-			x.Links = append(x.Links, r.string())
+			x.Links = append(x.Links, r.Text())
 		case 656:
-			x.BridgeHelper = r.varint() != 0
+			x.BridgeHelper = r.Varint() != 0
 		case 664:
-			x.DiskFiles = r.varint() != 0
+			x.DiskFiles = r.Varint() != 0
 		case 722:
-			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+			x.Devices = append(x.Devices, wire.ReadInto(new(Device), r.Nested()))
 		case 1202:
-			r.require(x.Isolation == nil)
-			x.Isolation = readInto(new(Isolation), r.nested())
+			r.Require(x.Isolation == nil)
+			x.Isolation = wire.ReadInto(new(Isolation), r.Nested())
 		case 1440:
-			x.Shares = r.varint() != 0
+			x.Shares = r.Varint() != 0
 		case 1450:
-			x.SharesWhy = r.string()
+			x.SharesWhy = r.Text()
 		case 1458:
-			x.AllowPaths = append(x.AllowPaths, r.string())
+			x.AllowPaths = append(x.AllowPaths, r.Text())
 		case 1466:
-			x.PortSpace = r.string()
+			x.PortSpace = r.Text()
 		case 1762:
-			r.require(x.DiskShortage == nil)
-			x.DiskShortage = readInto(new(DiskShortage), r.nested())
+			r.Require(x.DiskShortage == nil)
+			x.DiskShortage = wire.ReadInto(new(DiskShortage), r.Nested())
 		case 1768:
-			x.DiskHangs = r.varint() != 0
+			x.DiskHangs = r.Varint() != 0
 		case 82:
-			x.UnusableHypervisors = append(x.UnusableHypervisors, readInto(new(UnusableHypervisor), r.nested()))
+			x.UnusableHypervisors = append(x.UnusableHypervisors, wire.ReadInto(new(UnusableHypervisor), r.Nested()))
 		case 3520:
-			x.HostOnly = r.varint() != 0
+			x.HostOnly = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostFacts) shallow() *HostFacts {
+func (x *HostFacts) ShallowCopy() *HostFacts {
 	if x == nil {
 		return nil
 	}
 	return &HostFacts{
 		Capacity:            x.Capacity,
-		Hypervisors:         cloneList(x.Hypervisors),
+		Hypervisors:         wire.CloneList(x.Hypervisors),
 		Labels:              x.Labels,
 		Version:             x.Version,
-		MachineIds:          cloneList(x.MachineIds),
+		MachineIds:          wire.CloneList(x.MachineIds),
 		HoldsForks:          x.HoldsForks,
 		Nix:                 x.Nix,
 		Kvm:                 x.Kvm,
-		UnusableHypervisors: cloneList(x.UnusableHypervisors),
+		UnusableHypervisors: wire.CloneList(x.UnusableHypervisors),
 		Bridges:             x.Bridges,
-		Links:               cloneList(x.Links),
+		Links:               wire.CloneList(x.Links),
 		BridgeHelper:        x.BridgeHelper,
 		DiskFiles:           x.DiskFiles,
-		Devices:             cloneList(x.Devices),
+		Devices:             wire.CloneList(x.Devices),
 		Isolation:           x.Isolation,
 		Shares:              x.Shares,
 		SharesWhy:           x.SharesWhy,
-		AllowPaths:          cloneList(x.AllowPaths),
+		AllowPaths:          wire.CloneList(x.AllowPaths),
 		PortSpace:           x.PortSpace,
 		DiskShortage:        x.DiskShortage,
 		DiskHangs:           x.DiskHangs,
 		HostOnly:            x.HostOnly,
-		unknownFields:       cloneList(x.unknownFields),
+		unknownFields:       wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostFacts) clone() *HostFacts {
-	if x = x.shallow(); x == nil {
+func (x *HostFacts) DeepCopy() *HostFacts {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Capacity = x.Capacity.clone()
+	x.Capacity = x.Capacity.DeepCopy()
 	for i, v := range x.Hypervisors {
-		x.Hypervisors[i] = v.clone()
+		x.Hypervisors[i] = v.DeepCopy()
 	}
-	x.Labels = cloneMap(x.Labels)
-	x.Kvm = x.Kvm.clone()
+	x.Labels = wire.CloneMap(x.Labels)
+	x.Kvm = x.Kvm.DeepCopy()
 	for i, v := range x.UnusableHypervisors {
-		x.UnusableHypervisors[i] = v.clone()
+		x.UnusableHypervisors[i] = v.DeepCopy()
 	}
 	for i, v := range x.Devices {
-		x.Devices[i] = v.clone()
+		x.Devices[i] = v.DeepCopy()
 	}
-	x.Isolation = x.Isolation.clone()
-	x.DiskShortage = x.DiskShortage.clone()
+	x.Isolation = x.Isolation.DeepCopy()
+	x.DiskShortage = x.DiskShortage.DeepCopy()
 	return x
 }
 
-func (x *HostFacts) equal(y *HostFacts) bool {
+func (x *HostFacts) EqualTo(y *HostFacts) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -414,7 +416,7 @@ func (x *HostFacts) equal(y *HostFacts) bool {
 		return false
 	}
 	for i, v := range x.Hypervisors {
-		if !(v.equal(y.Hypervisors[i])) {
+		if !(v.EqualTo(y.Hypervisors[i])) {
 			return false
 		}
 	}
@@ -430,7 +432,7 @@ func (x *HostFacts) equal(y *HostFacts) bool {
 		return false
 	}
 	for i, v := range x.UnusableHypervisors {
-		if !(v.equal(y.UnusableHypervisors[i])) {
+		if !(v.EqualTo(y.UnusableHypervisors[i])) {
 			return false
 		}
 	}
@@ -446,7 +448,7 @@ func (x *HostFacts) equal(y *HostFacts) bool {
 		return false
 	}
 	for i, v := range x.Devices {
-		if !(v.equal(y.Devices[i])) {
+		if !(v.EqualTo(y.Devices[i])) {
 			return false
 		}
 	}
@@ -458,26 +460,26 @@ func (x *HostFacts) equal(y *HostFacts) bool {
 			return false
 		}
 	}
-	return x.Capacity.equal(y.Capacity) &&
-		equalMap(x.Labels, y.Labels) &&
+	return x.Capacity.EqualTo(y.Capacity) &&
+		wire.EqualMap(x.Labels, y.Labels) &&
 		x.Version == y.Version &&
 		x.HoldsForks == y.HoldsForks &&
 		x.Nix == y.Nix &&
-		x.Kvm.equal(y.Kvm) &&
+		x.Kvm.EqualTo(y.Kvm) &&
 		x.Bridges == y.Bridges &&
 		x.BridgeHelper == y.BridgeHelper &&
 		x.DiskFiles == y.DiskFiles &&
-		x.Isolation.equal(y.Isolation) &&
+		x.Isolation.EqualTo(y.Isolation) &&
 		x.Shares == y.Shares &&
 		x.SharesWhy == y.SharesWhy &&
 		x.PortSpace == y.PortSpace &&
-		x.DiskShortage.equal(y.DiskShortage) &&
+		x.DiskShortage.EqualTo(y.DiskShortage) &&
 		x.DiskHangs == y.DiskHangs &&
 		x.HostOnly == y.HostOnly &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *UnusableHypervisor) sizeWire() (n int) {
+func (x *UnusableHypervisor) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -490,64 +492,64 @@ func (x *UnusableHypervisor) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *UnusableHypervisor) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *UnusableHypervisor) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Why) > 0 {
-		i = putString(b, i, x.Why)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Why)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *UnusableHypervisor) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *UnusableHypervisor) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 18:
-			x.Why = r.string()
+			x.Why = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *UnusableHypervisor) shallow() *UnusableHypervisor {
+func (x *UnusableHypervisor) ShallowCopy() *UnusableHypervisor {
 	if x == nil {
 		return nil
 	}
 	return &UnusableHypervisor{
 		Hypervisor:    x.Hypervisor,
 		Why:           x.Why,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *UnusableHypervisor) clone() *UnusableHypervisor {
-	if x = x.shallow(); x == nil {
+func (x *UnusableHypervisor) DeepCopy() *UnusableHypervisor {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *UnusableHypervisor) equal(y *UnusableHypervisor) bool {
+func (x *UnusableHypervisor) EqualTo(y *UnusableHypervisor) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Hypervisor == y.Hypervisor &&
 		x.Why == y.Why &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DiskShortage) sizeWire() (n int) {
+func (x *DiskShortage) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -560,64 +562,64 @@ func (x *DiskShortage) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DiskShortage) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DiskShortage) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.NeededMib != 0 {
-		i = putVarint(b, i, uint64(x.NeededMib))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.NeededMib))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.FreeMib != 0 {
-		i = putVarint(b, i, uint64(x.FreeMib))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.FreeMib))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *DiskShortage) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DiskShortage) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.FreeMib = uint64(r.varint())
+			x.FreeMib = uint64(r.Varint())
 		case 16:
-			x.NeededMib = uint64(r.varint())
+			x.NeededMib = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DiskShortage) shallow() *DiskShortage {
+func (x *DiskShortage) ShallowCopy() *DiskShortage {
 	if x == nil {
 		return nil
 	}
 	return &DiskShortage{
 		FreeMib:       x.FreeMib,
 		NeededMib:     x.NeededMib,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DiskShortage) clone() *DiskShortage {
-	if x = x.shallow(); x == nil {
+func (x *DiskShortage) DeepCopy() *DiskShortage {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DiskShortage) equal(y *DiskShortage) bool {
+func (x *DiskShortage) EqualTo(y *DiskShortage) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.FreeMib == y.FreeMib &&
 		x.NeededMib == y.NeededMib &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Isolation) sizeWire() (n int) {
+func (x *Isolation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -642,83 +644,83 @@ func (x *Isolation) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Isolation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Isolation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.JailerWhy) > 0 {
-		i = putString(b, i, x.JailerWhy)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.JailerWhy)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.Jailer) > 0 {
-		i = putString(b, i, x.Jailer)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Jailer)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.UsersWhy) > 0 {
-		i = putString(b, i, x.UsersWhy)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.UsersWhy)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Users) > 0 {
-		i = putString(b, i, x.Users)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Users)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.BoundsWhy) > 0 {
-		i = putString(b, i, x.BoundsWhy)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BoundsWhy)
+		i = wire.PutVarint(b, i, 18)
 	}
 	for k := len(x.Bounds) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Bounds[k])
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Bounds[k])
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Isolation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Isolation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Bounds = append(x.Bounds, r.string())
+			x.Bounds = append(x.Bounds, r.Text())
 		case 18:
-			x.BoundsWhy = r.string()
+			x.BoundsWhy = r.Text()
 		case 26:
-			x.Users = r.string()
+			x.Users = r.Text()
 		case 34:
-			x.UsersWhy = r.string()
+			x.UsersWhy = r.Text()
 		case 42:
-			x.Jailer = r.string()
+			x.Jailer = r.Text()
 		case 50:
-			x.JailerWhy = r.string()
+			x.JailerWhy = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Isolation) shallow() *Isolation {
+func (x *Isolation) ShallowCopy() *Isolation {
 	if x == nil {
 		return nil
 	}
 	return &Isolation{
-		Bounds:        cloneList(x.Bounds),
+		Bounds:        wire.CloneList(x.Bounds),
 		BoundsWhy:     x.BoundsWhy,
 		Users:         x.Users,
 		UsersWhy:      x.UsersWhy,
 		Jailer:        x.Jailer,
 		JailerWhy:     x.JailerWhy,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Isolation) clone() *Isolation {
-	if x = x.shallow(); x == nil {
+func (x *Isolation) DeepCopy() *Isolation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Isolation) equal(y *Isolation) bool {
+func (x *Isolation) EqualTo(y *Isolation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -735,10 +737,10 @@ func (x *Isolation) equal(y *Isolation) bool {
 		x.UsersWhy == y.UsersWhy &&
 		x.Jailer == y.Jailer &&
 		x.JailerWhy == y.JailerWhy &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *KVM) sizeWire() (n int) {
+func (x *KVM) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -751,64 +753,64 @@ func (x *KVM) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *KVM) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *KVM) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Why) > 0 {
-		i = putString(b, i, x.Why)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Why)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Usable {
-		i = putBool(b, i, x.Usable)
-		i = putVarint(b, i, 8)
+		i = wire.PutBool(b, i, x.Usable)
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *KVM) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *KVM) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Usable = r.varint() != 0
+			x.Usable = r.Varint() != 0
 		case 18:
-			x.Why = r.string()
+			x.Why = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *KVM) shallow() *KVM {
+func (x *KVM) ShallowCopy() *KVM {
 	if x == nil {
 		return nil
 	}
 	return &KVM{
 		Usable:        x.Usable,
 		Why:           x.Why,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *KVM) clone() *KVM {
-	if x = x.shallow(); x == nil {
+func (x *KVM) DeepCopy() *KVM {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *KVM) equal(y *KVM) bool {
+func (x *KVM) EqualTo(y *KVM) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Usable == y.Usable &&
 		x.Why == y.Why &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HypervisorFact) sizeWire() (n int) {
+func (x *HypervisorFact) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -831,55 +833,55 @@ func (x *HypervisorFact) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HypervisorFact) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HypervisorFact) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Capabilities) > 0 {
 		end := i
 		for k := len(x.Capabilities) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Capabilities[k]))
+			i = wire.PutVarint(b, i, uint64(x.Capabilities[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Kvm {
-		i = putBool(b, i, x.Kvm)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Kvm)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *HypervisorFact) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HypervisorFact) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 18:
-			x.Version = r.string()
+			x.Version = r.Text()
 		case 24:
-			x.Kvm = r.varint() != 0
+			x.Kvm = r.Varint() != 0
 		case 34:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Capabilities = append(x.Capabilities, Capability(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Capabilities = append(x.Capabilities, Capability(r.Varint()))
 			}
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HypervisorFact) shallow() *HypervisorFact {
+func (x *HypervisorFact) ShallowCopy() *HypervisorFact {
 	if x == nil {
 		return nil
 	}
@@ -887,19 +889,19 @@ func (x *HypervisorFact) shallow() *HypervisorFact {
 		Hypervisor:    x.Hypervisor,
 		Version:       x.Version,
 		Kvm:           x.Kvm,
-		Capabilities:  cloneList(x.Capabilities),
-		unknownFields: cloneList(x.unknownFields),
+		Capabilities:  wire.CloneList(x.Capabilities),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HypervisorFact) clone() *HypervisorFact {
-	if x = x.shallow(); x == nil {
+func (x *HypervisorFact) DeepCopy() *HypervisorFact {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *HypervisorFact) equal(y *HypervisorFact) bool {
+func (x *HypervisorFact) EqualTo(y *HypervisorFact) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -914,10 +916,10 @@ func (x *HypervisorFact) equal(y *HypervisorFact) bool {
 	return x.Hypervisor == y.Hypervisor &&
 		x.Version == y.Version &&
 		x.Kvm == y.Kvm &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostState) sizeWire() (n int) {
+func (x *HostState) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -934,10 +936,10 @@ func (x *HostState) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Facts != nil {
-		n += 1 + protowire.SizeBytes(x.Facts.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Facts.SizeWire())
 	}
 	if x.Allocated != nil {
-		n += 1 + protowire.SizeBytes(x.Allocated.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Allocated.SizeWire())
 	}
 	if x.Instances != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Instances))
@@ -955,13 +957,13 @@ func (x *HostState) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
 	if x.SilentSince != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.SilentSince))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.SilentSince))
 	}
 	if x.HeardRevision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.HeardRevision))
 	}
 	if x.Network != nil {
-		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
 	}
 	if len(x.TunnelAddress) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.TunnelAddress))
@@ -970,7 +972,7 @@ func (x *HostState) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeSequence))
 	}
 	for _, v := range x.OrphanVolumes {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.SnapshotRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SnapshotRevision))
@@ -991,7 +993,7 @@ func (x *HostState) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.WithdrawnRevision))
 	}
 	if x.Shutdown != nil {
-		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Shutdown.SizeWire())
 	}
 	if x.Lapsed {
 		n += 2 + 1
@@ -1000,226 +1002,226 @@ func (x *HostState) sizeWire() (n int) {
 		n += 2 + 1
 	}
 	if x.WindowStart != nil {
-		n += 2 + protowire.SizeBytes(sizeTimestamp(x.WindowStart))
+		n += 2 + protowire.SizeBytes(wire.SizeTime(x.WindowStart))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostState) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostState) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.WindowStart != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.WindowStart)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.WindowStart)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3538)
+		i = wire.PutVarint(b, i, 3538)
 	}
 	if x.SilentEarlier {
-		i = putBool(b, i, x.SilentEarlier)
-		i = putVarint(b, i, 3528)
+		i = wire.PutBool(b, i, x.SilentEarlier)
+		i = wire.PutVarint(b, i, 3528)
 	}
 	if x.Lapsed {
-		i = putBool(b, i, x.Lapsed)
-		i = putVarint(b, i, 3520)
+		i = wire.PutBool(b, i, x.Lapsed)
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if x.Shutdown != nil {
 		{
 			end := i
-			i = x.Shutdown.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Shutdown.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3442)
+		i = wire.PutVarint(b, i, 3442)
 	}
 	if x.WithdrawnRevision != 0 {
-		i = putVarint(b, i, uint64(x.WithdrawnRevision))
-		i = putVarint(b, i, 1608)
+		i = wire.PutVarint(b, i, uint64(x.WithdrawnRevision))
+		i = wire.PutVarint(b, i, 1608)
 	}
 	if x.Unsearched {
-		i = putBool(b, i, x.Unsearched)
-		i = putVarint(b, i, 1600)
+		i = wire.PutBool(b, i, x.Unsearched)
+		i = wire.PutVarint(b, i, 1600)
 	}
 	for k := len(x.RefusedMachineIds) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RefusedMachineIds[k])
-		i = putVarint(b, i, 1146)
+		i = wire.PutString(b, i, x.RefusedMachineIds[k])
+		i = wire.PutVarint(b, i, 1146)
 	}
 	if len(x.RefusedBoot) > 0 {
-		i = putString(b, i, x.RefusedBoot)
-		i = putVarint(b, i, 1138)
+		i = wire.PutString(b, i, x.RefusedBoot)
+		i = wire.PutVarint(b, i, 1138)
 	}
 	if x.Off {
-		i = putBool(b, i, x.Off)
-		i = putVarint(b, i, 1128)
+		i = wire.PutBool(b, i, x.Off)
+		i = wire.PutVarint(b, i, 1128)
 	}
 	if x.SnapshotRevision != 0 {
-		i = putVarint(b, i, uint64(x.SnapshotRevision))
-		i = putVarint(b, i, 1120)
+		i = wire.PutVarint(b, i, uint64(x.SnapshotRevision))
+		i = wire.PutVarint(b, i, 1120)
 	}
 	for k := len(x.OrphanVolumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.OrphanVolumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.OrphanVolumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 970)
+		i = wire.PutVarint(b, i, 970)
 	}
 	if x.VolumeSequence != 0 {
-		i = putVarint(b, i, uint64(x.VolumeSequence))
-		i = putVarint(b, i, 960)
+		i = wire.PutVarint(b, i, uint64(x.VolumeSequence))
+		i = wire.PutVarint(b, i, 960)
 	}
 	if len(x.TunnelAddress) > 0 {
-		i = putString(b, i, x.TunnelAddress)
-		i = putVarint(b, i, 650)
+		i = wire.PutString(b, i, x.TunnelAddress)
+		i = wire.PutVarint(b, i, 650)
 	}
 	if x.Network != nil {
 		{
 			end := i
-			i = x.Network.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Network.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.HeardRevision != 0 {
-		i = putVarint(b, i, uint64(x.HeardRevision))
-		i = putVarint(b, i, 112)
+		i = wire.PutVarint(b, i, uint64(x.HeardRevision))
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.SilentSince != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.SilentSince)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.SilentSince)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	}
 	for k := len(x.RefusedBoots) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RefusedBoots[k])
-		i = putVarint(b, i, 98)
+		i = wire.PutString(b, i, x.RefusedBoots[k])
+		i = wire.PutVarint(b, i, 98)
 	}
 	if x.PrepareRevision != 0 {
-		i = putVarint(b, i, uint64(x.PrepareRevision))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.PrepareRevision))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Instances != 0 {
-		i = putVarint(b, i, uint64(x.Instances))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Instances))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Allocated != nil {
 		{
 			end := i
-			i = x.Allocated.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Allocated.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Facts != nil {
 		{
 			end := i
-			i = x.Facts.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Facts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Suspect {
-		i = putBool(b, i, x.Suspect)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Suspect)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.EpochState != 0 {
-		i = putVarint(b, i, uint64(x.EpochState))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.EpochState))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *HostState) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostState) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 16:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 24:
-			x.EpochState = EpochState(r.varint())
+			x.EpochState = EpochState(r.Varint())
 		case 32:
-			x.Suspect = r.varint() != 0
+			x.Suspect = r.Varint() != 0
 		case 42:
-			r.require(x.Facts == nil)
-			x.Facts = readInto(new(HostFacts), r.nested())
+			r.Require(x.Facts == nil)
+			x.Facts = wire.ReadInto(new(HostFacts), r.Nested())
 		case 50:
-			r.require(x.Allocated == nil)
-			x.Allocated = readInto(new(Resources), r.nested())
+			r.Require(x.Allocated == nil)
+			x.Allocated = wire.ReadInto(new(Resources), r.Nested())
 		case 56:
-			x.Instances = uint32(r.varint())
+			x.Instances = uint32(r.Varint())
 		case 64:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 72:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 88:
-			x.PrepareRevision = uint64(r.varint())
+			x.PrepareRevision = uint64(r.Varint())
 		case 98:
-			x.RefusedBoots = append(x.RefusedBoots, r.string())
+			x.RefusedBoots = append(x.RefusedBoots, r.Text())
 		case 106:
-			r.require(x.SilentSince == nil)
-			x.SilentSince = r.timestamp()
+			r.Require(x.SilentSince == nil)
+			x.SilentSince = r.Timestamp()
 		case 112:
-			x.HeardRevision = uint64(r.varint())
+			x.HeardRevision = uint64(r.Varint())
 		case 3520:
-			x.Lapsed = r.varint() != 0
+			x.Lapsed = r.Varint() != 0
 		case 3528:
-			x.SilentEarlier = r.varint() != 0
+			x.SilentEarlier = r.Varint() != 0
 		case 3538:
-			r.require(x.WindowStart == nil)
-			x.WindowStart = r.timestamp()
+			r.Require(x.WindowStart == nil)
+			x.WindowStart = r.Timestamp()
 		case 960:
-			x.VolumeSequence = uint64(r.varint())
+			x.VolumeSequence = uint64(r.Varint())
 		case 970:
-			x.OrphanVolumes = append(x.OrphanVolumes, readInto(new(VolumeReport), r.nested()))
+			x.OrphanVolumes = append(x.OrphanVolumes, wire.ReadInto(new(VolumeReport), r.Nested()))
 		case 1120:
-			x.SnapshotRevision = uint64(r.varint())
+			x.SnapshotRevision = uint64(r.Varint())
 		case 1138:
-			x.RefusedBoot = r.string()
+			x.RefusedBoot = r.Text()
 		case 1146:
-			x.RefusedMachineIds = append(x.RefusedMachineIds, r.string())
+			x.RefusedMachineIds = append(x.RefusedMachineIds, r.Text())
 		case 1128:
-			x.Off = r.varint() != 0
+			x.Off = r.Varint() != 0
 		case 1600:
-			x.Unsearched = r.varint() != 0
+			x.Unsearched = r.Varint() != 0
 		case 1608:
-			x.WithdrawnRevision = uint64(r.varint())
+			x.WithdrawnRevision = uint64(r.Varint())
 		case 3442:
-			r.require(x.Shutdown == nil)
-			x.Shutdown = readInto(new(Shutdown), r.nested())
+			r.Require(x.Shutdown == nil)
+			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
 		case 642:
-			r.require(x.Network == nil)
-			x.Network = readInto(new(HostNetwork), r.nested())
+			r.Require(x.Network == nil)
+			x.Network = wire.ReadInto(new(HostNetwork), r.Nested())
 		case 650:
-			x.TunnelAddress = r.string()
+			x.TunnelAddress = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostState) shallow() *HostState {
+func (x *HostState) ShallowCopy() *HostState {
 	if x == nil {
 		return nil
 	}
@@ -1234,44 +1236,44 @@ func (x *HostState) shallow() *HostState {
 		Revision:          x.Revision,
 		Sequence:          x.Sequence,
 		PrepareRevision:   x.PrepareRevision,
-		RefusedBoots:      cloneList(x.RefusedBoots),
+		RefusedBoots:      wire.CloneList(x.RefusedBoots),
 		SilentSince:       x.SilentSince,
 		HeardRevision:     x.HeardRevision,
 		Network:           x.Network,
 		TunnelAddress:     x.TunnelAddress,
 		VolumeSequence:    x.VolumeSequence,
-		OrphanVolumes:     cloneList(x.OrphanVolumes),
+		OrphanVolumes:     wire.CloneList(x.OrphanVolumes),
 		SnapshotRevision:  x.SnapshotRevision,
 		Off:               x.Off,
 		RefusedBoot:       x.RefusedBoot,
-		RefusedMachineIds: cloneList(x.RefusedMachineIds),
+		RefusedMachineIds: wire.CloneList(x.RefusedMachineIds),
 		Unsearched:        x.Unsearched,
 		WithdrawnRevision: x.WithdrawnRevision,
 		Shutdown:          x.Shutdown,
 		Lapsed:            x.Lapsed,
 		SilentEarlier:     x.SilentEarlier,
 		WindowStart:       x.WindowStart,
-		unknownFields:     cloneList(x.unknownFields),
+		unknownFields:     wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostState) clone() *HostState {
-	if x = x.shallow(); x == nil {
+func (x *HostState) DeepCopy() *HostState {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Facts = x.Facts.clone()
-	x.Allocated = x.Allocated.clone()
-	x.SilentSince = cloneTimestamp(x.SilentSince)
-	x.Network = x.Network.clone()
+	x.Facts = x.Facts.DeepCopy()
+	x.Allocated = x.Allocated.DeepCopy()
+	x.SilentSince = wire.CloneTimestamp(x.SilentSince)
+	x.Network = x.Network.DeepCopy()
 	for i, v := range x.OrphanVolumes {
-		x.OrphanVolumes[i] = v.clone()
+		x.OrphanVolumes[i] = v.DeepCopy()
 	}
-	x.Shutdown = x.Shutdown.clone()
-	x.WindowStart = cloneTimestamp(x.WindowStart)
+	x.Shutdown = x.Shutdown.DeepCopy()
+	x.WindowStart = wire.CloneTimestamp(x.WindowStart)
 	return x
 }
 
-func (x *HostState) equal(y *HostState) bool {
+func (x *HostState) EqualTo(y *HostState) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1287,7 +1289,7 @@ func (x *HostState) equal(y *HostState) bool {
 		return false
 	}
 	for i, v := range x.OrphanVolumes {
-		if !(v.equal(y.OrphanVolumes[i])) {
+		if !(v.EqualTo(y.OrphanVolumes[i])) {
 			return false
 		}
 	}
@@ -1303,15 +1305,15 @@ func (x *HostState) equal(y *HostState) bool {
 		x.Epoch == y.Epoch &&
 		x.EpochState == y.EpochState &&
 		x.Suspect == y.Suspect &&
-		x.Facts.equal(y.Facts) &&
-		x.Allocated.equal(y.Allocated) &&
+		x.Facts.EqualTo(y.Facts) &&
+		x.Allocated.EqualTo(y.Allocated) &&
 		x.Instances == y.Instances &&
 		x.Revision == y.Revision &&
 		x.Sequence == y.Sequence &&
 		x.PrepareRevision == y.PrepareRevision &&
-		equalTimestamp(x.SilentSince, y.SilentSince) &&
+		wire.EqualTime(x.SilentSince, y.SilentSince) &&
 		x.HeardRevision == y.HeardRevision &&
-		x.Network.equal(y.Network) &&
+		x.Network.EqualTo(y.Network) &&
 		x.TunnelAddress == y.TunnelAddress &&
 		x.VolumeSequence == y.VolumeSequence &&
 		x.SnapshotRevision == y.SnapshotRevision &&
@@ -1319,14 +1321,14 @@ func (x *HostState) equal(y *HostState) bool {
 		x.RefusedBoot == y.RefusedBoot &&
 		x.Unsearched == y.Unsearched &&
 		x.WithdrawnRevision == y.WithdrawnRevision &&
-		x.Shutdown.equal(y.Shutdown) &&
+		x.Shutdown.EqualTo(y.Shutdown) &&
 		x.Lapsed == y.Lapsed &&
 		x.SilentEarlier == y.SilentEarlier &&
-		equalTimestamp(x.WindowStart, y.WindowStart) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.WindowStart, y.WindowStart) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Shutdown) sizeWire() (n int) {
+func (x *Shutdown) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1339,64 +1341,64 @@ func (x *Shutdown) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Shutdown) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Shutdown) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Complete {
-		i = putBool(b, i, x.Complete)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.Complete)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Shutdown) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Shutdown) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		case 16:
-			x.Complete = r.varint() != 0
+			x.Complete = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Shutdown) shallow() *Shutdown {
+func (x *Shutdown) ShallowCopy() *Shutdown {
 	if x == nil {
 		return nil
 	}
 	return &Shutdown{
 		Index:         x.Index,
 		Complete:      x.Complete,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Shutdown) clone() *Shutdown {
-	if x = x.shallow(); x == nil {
+func (x *Shutdown) DeepCopy() *Shutdown {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Shutdown) equal(y *Shutdown) bool {
+func (x *Shutdown) EqualTo(y *Shutdown) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Index == y.Index &&
 		x.Complete == y.Complete &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Node) sizeWire() (n int) {
+func (x *Node) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1413,13 +1415,13 @@ func (x *Node) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Server))
 	}
 	if x.Host != nil {
-		n += 1 + protowire.SizeBytes(x.Host.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Host.SizeWire())
 	}
 	if x.Cordoned {
 		n += 1 + 1
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
@@ -1431,7 +1433,7 @@ func (x *Node) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Drain != nil {
-		n += 2 + protowire.SizeBytes(x.Drain.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Drain.SizeWire())
 	}
 	if x.PeerRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.PeerRevision))
@@ -1440,7 +1442,7 @@ func (x *Node) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
@@ -1461,181 +1463,181 @@ func (x *Node) sizeWire() (n int) {
 		n += 2 + 1
 	}
 	if x.Absence != nil {
-		n += 2 + protowire.SizeBytes(x.Absence.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Absence.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Node) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Node) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Absence != nil {
 		{
 			end := i
-			i = x.Absence.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Absence.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3530)
+		i = wire.PutVarint(b, i, 3530)
 	}
 	if x.Demoted {
-		i = putBool(b, i, x.Demoted)
-		i = putVarint(b, i, 3520)
+		i = wire.PutBool(b, i, x.Demoted)
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if x.Start != 0 {
-		i = putVarint(b, i, uint64(x.Start))
-		i = putVarint(b, i, 3280)
+		i = wire.PutVarint(b, i, uint64(x.Start))
+		i = wire.PutVarint(b, i, 3280)
 	}
 	if x.Standby {
-		i = putBool(b, i, x.Standby)
-		i = putVarint(b, i, 3216)
+		i = wire.PutBool(b, i, x.Standby)
+		i = wire.PutVarint(b, i, 3216)
 	}
 	if x.ServerSince != 0 {
-		i = putVarint(b, i, uint64(x.ServerSince))
-		i = putVarint(b, i, 3208)
+		i = wire.PutVarint(b, i, uint64(x.ServerSince))
+		i = wire.PutVarint(b, i, 3208)
 	}
 	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
-		i = putVarint(b, i, 3202)
+		i = wire.PutString(b, i, x.Key)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.MachineAddresses[k])
-		i = putVarint(b, i, 650)
+		i = wire.PutString(b, i, x.MachineAddresses[k])
+		i = wire.PutVarint(b, i, 650)
 	}
 	if x.PeerRevision != 0 {
-		i = putVarint(b, i, uint64(x.PeerRevision))
-		i = putVarint(b, i, 640)
+		i = wire.PutVarint(b, i, uint64(x.PeerRevision))
+		i = wire.PutVarint(b, i, 640)
 	}
 	if x.Drain != nil {
 		{
 			end := i
-			i = x.Drain.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Drain.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 482)
+		i = wire.PutVarint(b, i, 482)
 	}
 	if x.Lost {
-		i = putBool(b, i, x.Lost)
-		i = putVarint(b, i, 80)
+		i = wire.PutBool(b, i, x.Lost)
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Cordoned {
-		i = putBool(b, i, x.Cordoned)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Cordoned)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Host != nil {
 		{
 			end := i
-			i = x.Host.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Host.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Server != 0 {
-		i = putVarint(b, i, uint64(x.Server))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Server))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Node) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Node) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 26:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 32:
-			x.Server = ServerState(r.varint())
+			x.Server = ServerState(r.Varint())
 		case 42:
-			r.require(x.Host == nil)
-			x.Host = readInto(new(HostState), r.nested())
+			r.Require(x.Host == nil)
+			x.Host = wire.ReadInto(new(HostState), r.Nested())
 		case 48:
-			x.Cordoned = r.varint() != 0
+			x.Cordoned = r.Varint() != 0
 		case 58:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 64:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 72:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 482:
-			r.require(x.Drain == nil)
-			x.Drain = readInto(new(Drain), r.nested())
+			r.Require(x.Drain == nil)
+			x.Drain = wire.ReadInto(new(Drain), r.Nested())
 		case 80:
-			x.Lost = r.varint() != 0
+			x.Lost = r.Varint() != 0
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		case 3202:
-			x.Key = r.string()
+			x.Key = r.Text()
 		case 3208:
-			x.ServerSince = uint64(r.varint())
+			x.ServerSince = uint64(r.Varint())
 		case 3216:
-			x.Standby = r.varint() != 0
+			x.Standby = r.Varint() != 0
 		case 3280:
-			x.Start = uint64(r.varint())
+			x.Start = uint64(r.Varint())
 		case 640:
-			x.PeerRevision = uint64(r.varint())
+			x.PeerRevision = uint64(r.Varint())
 		case 650:
-			x.MachineAddresses = append(x.MachineAddresses, r.string())
+			x.MachineAddresses = append(x.MachineAddresses, r.Text())
 		case 3520:
-			x.Demoted = r.varint() != 0
+			x.Demoted = r.Varint() != 0
 		case 3530:
-			r.require(x.Absence == nil)
-			x.Absence = readInto(new(Absence), r.nested())
+			r.Require(x.Absence == nil)
+			x.Absence = wire.ReadInto(new(Absence), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Node) shallow() *Node {
+func (x *Node) ShallowCopy() *Node {
 	if x == nil {
 		return nil
 	}
@@ -1652,7 +1654,7 @@ func (x *Node) shallow() *Node {
 		Lost:             x.Lost,
 		Drain:            x.Drain,
 		PeerRevision:     x.PeerRevision,
-		MachineAddresses: cloneList(x.MachineAddresses),
+		MachineAddresses: wire.CloneList(x.MachineAddresses),
 		Tags:             x.Tags,
 		ChangeRevision:   x.ChangeRevision,
 		Key:              x.Key,
@@ -1661,23 +1663,23 @@ func (x *Node) shallow() *Node {
 		Start:            x.Start,
 		Demoted:          x.Demoted,
 		Absence:          x.Absence,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Node) clone() *Node {
-	if x = x.shallow(); x == nil {
+func (x *Node) DeepCopy() *Node {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Host = x.Host.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Drain = x.Drain.clone()
-	x.Tags = x.Tags.clone()
-	x.Absence = x.Absence.clone()
+	x.Host = x.Host.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Drain = x.Drain.DeepCopy()
+	x.Tags = x.Tags.DeepCopy()
+	x.Absence = x.Absence.DeepCopy()
 	return x
 }
 
-func (x *Node) equal(y *Node) bool {
+func (x *Node) EqualTo(y *Node) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1693,26 +1695,26 @@ func (x *Node) equal(y *Node) bool {
 		x.Name == y.Name &&
 		x.Address == y.Address &&
 		x.Server == y.Server &&
-		x.Host.equal(y.Host) &&
+		x.Host.EqualTo(y.Host) &&
 		x.Cordoned == y.Cordoned &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
 		x.Level == y.Level &&
 		x.Lost == y.Lost &&
-		x.Drain.equal(y.Drain) &&
+		x.Drain.EqualTo(y.Drain) &&
 		x.PeerRevision == y.PeerRevision &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
 		x.Key == y.Key &&
 		x.ServerSince == y.ServerSince &&
 		x.Standby == y.Standby &&
 		x.Start == y.Start &&
 		x.Demoted == y.Demoted &&
-		x.Absence.equal(y.Absence) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Absence.EqualTo(y.Absence) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Absence) sizeWire() (n int) {
+func (x *Absence) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1720,75 +1722,75 @@ func (x *Absence) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.LoggedTime))
 	}
 	if x.Time != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.Time))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.Time))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Absence) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Absence) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Time != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.Time)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.Time)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Absence) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Absence) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		case 18:
-			r.require(x.Time == nil)
-			x.Time = r.timestamp()
+			r.Require(x.Time == nil)
+			x.Time = r.Timestamp()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Absence) shallow() *Absence {
+func (x *Absence) ShallowCopy() *Absence {
 	if x == nil {
 		return nil
 	}
 	return &Absence{
 		LoggedTime:    x.LoggedTime,
 		Time:          x.Time,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Absence) clone() *Absence {
-	if x = x.shallow(); x == nil {
+func (x *Absence) DeepCopy() *Absence {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Time = cloneTimestamp(x.Time)
+	x.Time = wire.CloneTimestamp(x.Time)
 	return x
 }
 
-func (x *Absence) equal(y *Absence) bool {
+func (x *Absence) EqualTo(y *Absence) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.LoggedTime == y.LoggedTime &&
-		equalTimestamp(x.Time, y.Time) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.Time, y.Time) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Drain) sizeWire() (n int) {
+func (x *Drain) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1799,7 +1801,7 @@ func (x *Drain) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.StartTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.StartTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.StartTime))
 	}
 	if x.Moved != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Moved))
@@ -1813,66 +1815,66 @@ func (x *Drain) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Drain) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Drain) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Begun != 0 {
-		i = putVarint(b, i, uint64(x.Begun))
-		i = putVarint(b, i, 800)
+		i = wire.PutVarint(b, i, uint64(x.Begun))
+		i = wire.PutVarint(b, i, 800)
 	}
 	if x.Done {
-		i = putBool(b, i, x.Done)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Done)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Moved != 0 {
-		i = putVarint(b, i, uint64(x.Moved))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Moved))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.StartTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.StartTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.StartTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.StopLocal {
-		i = putBool(b, i, x.StopLocal)
-		i = putVarint(b, i, 16)
+		i = wire.PutBool(b, i, x.StopLocal)
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Parallel != 0 {
-		i = putVarint(b, i, uint64(x.Parallel))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Parallel))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Drain) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Drain) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Parallel = uint32(r.varint())
+			x.Parallel = uint32(r.Varint())
 		case 16:
-			x.StopLocal = r.varint() != 0
+			x.StopLocal = r.Varint() != 0
 		case 26:
-			r.require(x.StartTime == nil)
-			x.StartTime = r.timestamp()
+			r.Require(x.StartTime == nil)
+			x.StartTime = r.Timestamp()
 		case 32:
-			x.Moved = uint32(r.varint())
+			x.Moved = uint32(r.Varint())
 		case 40:
-			x.Done = r.varint() != 0
+			x.Done = r.Varint() != 0
 		case 800:
-			x.Begun = uint64(r.varint())
+			x.Begun = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Drain) shallow() *Drain {
+func (x *Drain) ShallowCopy() *Drain {
 	if x == nil {
 		return nil
 	}
@@ -1883,32 +1885,32 @@ func (x *Drain) shallow() *Drain {
 		Moved:         x.Moved,
 		Done:          x.Done,
 		Begun:         x.Begun,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Drain) clone() *Drain {
-	if x = x.shallow(); x == nil {
+func (x *Drain) DeepCopy() *Drain {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.StartTime = cloneTimestamp(x.StartTime)
+	x.StartTime = wire.CloneTimestamp(x.StartTime)
 	return x
 }
 
-func (x *Drain) equal(y *Drain) bool {
+func (x *Drain) EqualTo(y *Drain) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Parallel == y.Parallel &&
 		x.StopLocal == y.StopLocal &&
-		equalTimestamp(x.StartTime, y.StartTime) &&
+		wire.EqualTime(x.StartTime, y.StartTime) &&
 		x.Moved == y.Moved &&
 		x.Done == y.Done &&
 		x.Begun == y.Begun &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DrainMove) sizeWire() (n int) {
+func (x *DrainMove) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1930,55 +1932,55 @@ func (x *DrainMove) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DrainMove) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DrainMove) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.From) > 0 {
-		i = putString(b, i, x.From)
-		i = putVarint(b, i, 562)
+		i = wire.PutString(b, i, x.From)
+		i = wire.PutVarint(b, i, 562)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Step != 0 {
-		i = putVarint(b, i, uint64(x.Step))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Step))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DrainMove) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DrainMove) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 16:
-			x.Step = DrainStep(r.varint())
+			x.Step = DrainStep(r.Varint())
 		case 26:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 34:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 562:
-			x.From = r.string()
+			x.From = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DrainMove) shallow() *DrainMove {
+func (x *DrainMove) ShallowCopy() *DrainMove {
 	if x == nil {
 		return nil
 	}
@@ -1988,18 +1990,18 @@ func (x *DrainMove) shallow() *DrainMove {
 		Node:          x.Node,
 		Message:       x.Message,
 		From:          x.From,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DrainMove) clone() *DrainMove {
-	if x = x.shallow(); x == nil {
+func (x *DrainMove) DeepCopy() *DrainMove {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DrainMove) equal(y *DrainMove) bool {
+func (x *DrainMove) EqualTo(y *DrainMove) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2008,5 +2010,5 @@ func (x *DrainMove) equal(y *DrainMove) bool {
 		x.Node == y.Node &&
 		x.Message == y.Message &&
 		x.From == y.From &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -1283,9 +1284,9 @@ type Assignment struct {
 	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Incarnation *Incarnation           `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// Log index of the last change.
-	Revision uint64  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	Spec     *VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
-	Run      bool    `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
+	Revision uint64     `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Spec     *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
+	Run      bool       `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	// Without run: a live instance of this or an earlier spec generation continues. Only the next start waits for a volume.
 	SparedGeneration uint32 `protobuf:"varint,121,opt,name=spared_generation,json=sparedGeneration,proto3" json:"spared_generation,omitempty"`
 	// VM.run_generation plus Placement.starts.
@@ -1294,8 +1295,8 @@ type Assignment struct {
 	Remove bool       `protobuf:"varint,8,opt,name=remove,proto3" json:"remove,omitempty"`
 	Lease  LeaseClass `protobuf:"varint,9,opt,name=lease,proto3,enum=blixard.log.v1.LeaseClass" json:"lease,omitempty"`
 	// The duration of a SHORT or LONG lease, in milliseconds.
-	LeaseMs    uint32     `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	Hypervisor Hypervisor `protobuf:"varint,11,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	LeaseMs    uint32        `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	Hypervisor v1.Hypervisor `protobuf:"varint,11,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// Where its artifacts can be fetched.
 	Sources          []*ArtifactSource `protobuf:"bytes,12,rep,name=sources,proto3" json:"sources,omitempty"`
 	SpecGeneration   uint32            `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
@@ -1403,7 +1404,7 @@ func (x *Assignment) GetRevision() uint64 {
 	return 0
 }
 
-func (x *Assignment) GetSpec() *VMSpec {
+func (x *Assignment) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -1452,11 +1453,11 @@ func (x *Assignment) GetLeaseMs() uint32 {
 	return 0
 }
 
-func (x *Assignment) GetHypervisor() Hypervisor {
+func (x *Assignment) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *Assignment) GetSources() []*ArtifactSource {
@@ -1723,8 +1724,8 @@ type VolumeConfig struct {
 	Own bool `protobuf:"varint,4,opt,name=own,proto3" json:"own,omitempty"`
 	// With own, until the volume is made: that disk, if the VM has had it before. A start fails with
 	// DiskMissing if the disk is made, and missing.
-	From          *DiskOrder `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
-	Limit         *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
+	From          *DiskOrder    `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
+	Limit         *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1794,7 +1795,7 @@ func (x *VolumeConfig) GetFrom() *DiskOrder {
 	return nil
 }
 
-func (x *VolumeConfig) GetLimit() *DiskLimit {
+func (x *VolumeConfig) GetLimit() *v1.DiskLimit {
 	if x != nil {
 		return x.Limit
 	}
@@ -1966,7 +1967,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\xec\x03\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -2075,23 +2076,23 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xfa\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf2\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12=\n" +
 	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\x12*\n" +
-	"\x04spec\x18\x05 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12\x10\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12&\n" +
+	"\x04spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12\x10\n" +
 	"\x03run\x18\x06 \x01(\bR\x03run\x12+\n" +
 	"\x11spared_generation\x18y \x01(\rR\x10sparedGeneration\x12%\n" +
 	"\x0erun_generation\x18\a \x01(\rR\rrunGeneration\x12\x16\n" +
 	"\x06remove\x18\b \x01(\bR\x06remove\x120\n" +
 	"\x05lease\x18\t \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\x05lease\x12\x19\n" +
 	"\blease_ms\x18\n" +
-	" \x01(\rR\aleaseMs\x12:\n" +
+	" \x01(\rR\aleaseMs\x126\n" +
 	"\n" +
-	"hypervisor\x18\v \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\v \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x128\n" +
 	"\asources\x18\f \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\asources\x12'\n" +
 	"\x0fspec_generation\x18\r \x01(\rR\x0especGeneration\x12,\n" +
@@ -2127,14 +2128,14 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
-	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xe7\x01\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xe3\x01\n" +
 	"\fVolumeConfig\x123\n" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x10\n" +
 	"\x03own\x18\x04 \x01(\bR\x03own\x12-\n" +
-	"\x04from\x18\x05 \x01(\v2\x19.blixard.log.v1.DiskOrderR\x04from\x120\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\"\xfa\x01\n" +
+	"\x04from\x18\x05 \x01(\v2\x19.blixard.log.v1.DiskOrderR\x04from\x12,\n" +
+	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x16\n" +
@@ -2197,9 +2198,9 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*KnownHistory)(nil),    // 27: blixard.log.v1.KnownHistory
 	(*NetworkPage)(nil),     // 28: blixard.log.v1.NetworkPage
 	(*Runner)(nil),          // 29: blixard.log.v1.Runner
-	(*VMSpec)(nil),          // 30: blixard.log.v1.VMSpec
+	(*v1.VMSpec)(nil),       // 30: blixard.v1.VMSpec
 	(LeaseClass)(0),         // 31: blixard.log.v1.LeaseClass
-	(Hypervisor)(0),         // 32: blixard.log.v1.Hypervisor
+	(v1.Hypervisor)(0),      // 32: blixard.v1.Hypervisor
 	(*ArtifactSource)(nil),  // 33: blixard.log.v1.ArtifactSource
 	(*Pins)(nil),            // 34: blixard.log.v1.Pins
 	(*Generation)(nil),      // 35: blixard.log.v1.Generation
@@ -2208,7 +2209,7 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*SnapshotOrder)(nil),   // 38: blixard.log.v1.SnapshotOrder
 	(*RestoreFrom)(nil),     // 39: blixard.log.v1.RestoreFrom
 	(*PowerOrder)(nil),      // 40: blixard.log.v1.PowerOrder
-	(*DiskLimit)(nil),       // 41: blixard.log.v1.DiskLimit
+	(*v1.DiskLimit)(nil),    // 41: blixard.v1.DiskLimit
 	(*Command)(nil),         // 42: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
@@ -2241,9 +2242,9 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	28, // 26: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
 	29, // 27: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
 	24, // 28: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	30, // 29: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	30, // 29: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
 	31, // 30: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	32, // 31: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	32, // 31: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
 	33, // 32: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
 	34, // 33: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
 	29, // 34: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
@@ -2262,7 +2263,7 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	0,  // 47: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
 	26, // 48: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
 	7,  // 49: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
-	41, // 50: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	41, // 50: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
 	42, // 51: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
 	52, // [52:52] is the sub-list for method output_type
 	52, // [52:52] is the sub-list for method input_type

@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6183) + uint(6183-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6194) + uint(6194-len(file_blixard_log_v1_peer_proto_rawDesc))
 
-func (x *Envelope) sizeWire() (n int) {
+func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -41,146 +43,146 @@ func (x *Envelope) sizeWire() (n int) {
 	case *Envelope_Raft:
 		n += 1 + protowire.SizeBytes(len(o.Raft))
 	case *Envelope_Sync:
-		n += 1 + protowire.SizeBytes(o.Sync.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Sync.SizeWire())
 	case *Envelope_Grant:
-		n += 1 + protowire.SizeBytes(o.Grant.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Grant.SizeWire())
 	case *Envelope_Forward:
-		n += 1 + protowire.SizeBytes(o.Forward.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Forward.SizeWire())
 	case *Envelope_Hello:
-		n += 2 + protowire.SizeBytes(o.Hello.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Hello.SizeWire())
 	case *Envelope_Directory:
-		n += 2 + protowire.SizeBytes(o.Directory.sizeWire())
+		n += 2 + protowire.SizeBytes(o.Directory.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Envelope) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Envelope) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	switch o := x.Body.(type) {
 	case *Envelope_Raft:
-		i = putBytes(b, i, o.Raft)
-		i = putVarint(b, i, uint64(len(o.Raft)))
-		i = putVarint(b, i, 42)
+		i = wire.PutBytes(b, i, o.Raft)
+		i = wire.PutVarint(b, i, uint64(len(o.Raft)))
+		i = wire.PutVarint(b, i, 42)
 	case *Envelope_Sync:
 		{
 			end := i
-			i = o.Sync.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Sync.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	case *Envelope_Grant:
 		{
 			end := i
-			i = o.Grant.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Grant.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	case *Envelope_Forward:
 		{
 			end := i
-			i = o.Forward.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Forward.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	case *Envelope_Hello:
 		{
 			end := i
-			i = o.Hello.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Hello.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 162)
+		i = wire.PutVarint(b, i, 162)
 	case *Envelope_Directory:
 		{
 			end := i
-			i = o.Directory.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Directory.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 170)
+		i = wire.PutVarint(b, i, 170)
 	}
 	if x.ToStart != 0 {
-		i = putVarint(b, i, uint64(x.ToStart))
-		i = putVarint(b, i, 176)
+		i = wire.PutVarint(b, i, uint64(x.ToStart))
+		i = wire.PutVarint(b, i, 176)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.Level != 0 {
-		i = putVarint(b, i, uint64(x.Level))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Level))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if len(x.Snapshot) > 0 {
-		i = putBytes(b, i, x.Snapshot)
-		i = putVarint(b, i, uint64(len(x.Snapshot)))
-		i = putVarint(b, i, 74)
+		i = wire.PutBytes(b, i, x.Snapshot)
+		i = wire.PutVarint(b, i, uint64(len(x.Snapshot)))
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.To != 0 {
-		i = putVarint(b, i, uint64(x.To))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.To))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.From != 0 {
-		i = putVarint(b, i, uint64(x.From))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.From))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.ClusterId) > 0 {
-		i = putString(b, i, x.ClusterId)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.ClusterId)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Envelope) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Envelope) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.ClusterId = r.string()
+			x.ClusterId = r.Text()
 		case 16:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 24:
-			x.From = uint64(r.varint())
+			x.From = uint64(r.Varint())
 		case 32:
-			x.To = uint64(r.varint())
+			x.To = uint64(r.Varint())
 		case 42:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Raft{r.bytes()}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Raft{r.Bytes()}
 		case 50:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Sync{readInto(new(Sync), r.nested())}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Sync{wire.ReadInto(new(Sync), r.Nested())}
 		case 58:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Grant{readInto(new(Grant), r.nested())}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Grant{wire.ReadInto(new(Grant), r.Nested())}
 		case 66:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Forward{readInto(new(Forward), r.nested())}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Forward{wire.ReadInto(new(Forward), r.Nested())}
 		case 162:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Hello{readInto(new(Hello), r.nested())}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Hello{wire.ReadInto(new(Hello), r.Nested())}
 		case 170:
-			r.require(x.Body == nil)
-			x.Body = &Envelope_Directory{readInto(new(Directory), r.nested())}
+			r.Require(x.Body == nil)
+			x.Body = &Envelope_Directory{wire.ReadInto(new(Directory), r.Nested())}
 		case 74:
-			x.Snapshot = r.bytes()
+			x.Snapshot = r.Bytes()
 		case 80:
-			x.Level = uint32(r.varint())
+			x.Level = uint32(r.Varint())
 		case 90:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 176:
-			x.ToStart = uint64(r.varint())
+			x.ToStart = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Envelope) shallow() *Envelope {
+func (x *Envelope) ShallowCopy() *Envelope {
 	if x == nil {
 		return nil
 	}
@@ -194,59 +196,59 @@ func (x *Envelope) shallow() *Envelope {
 		Address:       x.Address,
 		ToStart:       x.ToStart,
 		Body:          x.Body,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Envelope) clone() *Envelope {
-	if x = x.shallow(); x == nil {
+func (x *Envelope) DeepCopy() *Envelope {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Snapshot = cloneList(x.Snapshot)
+	x.Snapshot = wire.CloneList(x.Snapshot)
 	switch o := x.Body.(type) {
 	case *Envelope_Raft:
-		x.Body = &Envelope_Raft{cloneList(o.Raft)}
+		x.Body = &Envelope_Raft{wire.CloneList(o.Raft)}
 	case *Envelope_Sync:
-		x.Body = &Envelope_Sync{o.Sync.clone()}
+		x.Body = &Envelope_Sync{o.Sync.DeepCopy()}
 	case *Envelope_Grant:
-		x.Body = &Envelope_Grant{o.Grant.clone()}
+		x.Body = &Envelope_Grant{o.Grant.DeepCopy()}
 	case *Envelope_Forward:
-		x.Body = &Envelope_Forward{o.Forward.clone()}
+		x.Body = &Envelope_Forward{o.Forward.DeepCopy()}
 	case *Envelope_Hello:
-		x.Body = &Envelope_Hello{o.Hello.clone()}
+		x.Body = &Envelope_Hello{o.Hello.DeepCopy()}
 	case *Envelope_Directory:
-		x.Body = &Envelope_Directory{o.Directory.clone()}
+		x.Body = &Envelope_Directory{o.Directory.DeepCopy()}
 	}
 	return x
 }
 
-func (x *Envelope) equal(y *Envelope) bool {
+func (x *Envelope) EqualTo(y *Envelope) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	switch o := x.Body.(type) {
 	case *Envelope_Raft:
-		if p, ok := y.Body.(*Envelope_Raft); !ok || !(equalList(o.Raft, p.Raft)) {
+		if p, ok := y.Body.(*Envelope_Raft); !ok || !(wire.EqualList(o.Raft, p.Raft)) {
 			return false
 		}
 	case *Envelope_Sync:
-		if p, ok := y.Body.(*Envelope_Sync); !ok || !(o.Sync.equal(p.Sync)) {
+		if p, ok := y.Body.(*Envelope_Sync); !ok || !(o.Sync.EqualTo(p.Sync)) {
 			return false
 		}
 	case *Envelope_Grant:
-		if p, ok := y.Body.(*Envelope_Grant); !ok || !(o.Grant.equal(p.Grant)) {
+		if p, ok := y.Body.(*Envelope_Grant); !ok || !(o.Grant.EqualTo(p.Grant)) {
 			return false
 		}
 	case *Envelope_Forward:
-		if p, ok := y.Body.(*Envelope_Forward); !ok || !(o.Forward.equal(p.Forward)) {
+		if p, ok := y.Body.(*Envelope_Forward); !ok || !(o.Forward.EqualTo(p.Forward)) {
 			return false
 		}
 	case *Envelope_Hello:
-		if p, ok := y.Body.(*Envelope_Hello); !ok || !(o.Hello.equal(p.Hello)) {
+		if p, ok := y.Body.(*Envelope_Hello); !ok || !(o.Hello.EqualTo(p.Hello)) {
 			return false
 		}
 	case *Envelope_Directory:
-		if p, ok := y.Body.(*Envelope_Directory); !ok || !(o.Directory.equal(p.Directory)) {
+		if p, ok := y.Body.(*Envelope_Directory); !ok || !(o.Directory.EqualTo(p.Directory)) {
 			return false
 		}
 	default:
@@ -258,14 +260,14 @@ func (x *Envelope) equal(y *Envelope) bool {
 		x.Generation == y.Generation &&
 		x.From == y.From &&
 		x.To == y.To &&
-		equalList(x.Snapshot, y.Snapshot) &&
+		wire.EqualList(x.Snapshot, y.Snapshot) &&
 		x.Level == y.Level &&
 		x.Address == y.Address &&
 		x.ToStart == y.ToStart &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Hello) sizeWire() (n int) {
+func (x *Hello) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -291,82 +293,82 @@ func (x *Hello) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Hello) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Hello) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.MachineAddresses[k])
-		i = putVarint(b, i, 642)
+		i = wire.PutString(b, i, x.MachineAddresses[k])
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.Waiting {
-		i = putBool(b, i, x.Waiting)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Waiting)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Starts) > 0 {
 		end := i
 		for k := len(x.Starts) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Starts[k]))
+			i = wire.PutVarint(b, i, uint64(x.Starts[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Hello) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Hello) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 18:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Starts = append(x.Starts, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Starts = append(x.Starts, uint64(r.Varint()))
 			}
 		case 24:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 32:
-			x.Waiting = r.varint() != 0
+			x.Waiting = r.Varint() != 0
 		case 642:
-			x.MachineAddresses = append(x.MachineAddresses, r.string())
+			x.MachineAddresses = append(x.MachineAddresses, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Hello) shallow() *Hello {
+func (x *Hello) ShallowCopy() *Hello {
 	if x == nil {
 		return nil
 	}
 	return &Hello{
 		Address:          x.Address,
-		Starts:           cloneList(x.Starts),
+		Starts:           wire.CloneList(x.Starts),
 		Revision:         x.Revision,
 		Waiting:          x.Waiting,
-		MachineAddresses: cloneList(x.MachineAddresses),
-		unknownFields:    cloneList(x.unknownFields),
+		MachineAddresses: wire.CloneList(x.MachineAddresses),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Hello) clone() *Hello {
-	if x = x.shallow(); x == nil {
+func (x *Hello) DeepCopy() *Hello {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Hello) equal(y *Hello) bool {
+func (x *Hello) EqualTo(y *Hello) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -389,15 +391,15 @@ func (x *Hello) equal(y *Hello) bool {
 	return x.Address == y.Address &&
 		x.Revision == y.Revision &&
 		x.Waiting == y.Waiting &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Directory) sizeWire() (n int) {
+func (x *Directory) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	for _, v := range x.Servers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
@@ -414,83 +416,83 @@ func (x *Directory) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Directory) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Directory) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Active {
-		i = putBool(b, i, x.Active)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Active)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Start != 0 {
-		i = putVarint(b, i, uint64(x.Start))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Start))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.LeaderId != 0 {
-		i = putVarint(b, i, uint64(x.LeaderId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.LeaderId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 16)
 	}
 	for k := len(x.Servers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Servers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Servers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Directory) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Directory) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+			x.Servers = append(x.Servers, wire.ReadInto(new(Node), r.Nested()))
 		case 16:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 24:
-			x.LeaderId = uint64(r.varint())
+			x.LeaderId = uint64(r.Varint())
 		case 32:
-			x.Start = uint64(r.varint())
+			x.Start = uint64(r.Varint())
 		case 40:
-			x.Active = r.varint() != 0
+			x.Active = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Directory) shallow() *Directory {
+func (x *Directory) ShallowCopy() *Directory {
 	if x == nil {
 		return nil
 	}
 	return &Directory{
-		Servers:       cloneList(x.Servers),
+		Servers:       wire.CloneList(x.Servers),
 		Revision:      x.Revision,
 		LeaderId:      x.LeaderId,
 		Start:         x.Start,
 		Active:        x.Active,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Directory) clone() *Directory {
-	if x = x.shallow(); x == nil {
+func (x *Directory) DeepCopy() *Directory {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Servers {
-		x.Servers[i] = v.clone()
+		x.Servers[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Directory) equal(y *Directory) bool {
+func (x *Directory) EqualTo(y *Directory) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -498,7 +500,7 @@ func (x *Directory) equal(y *Directory) bool {
 		return false
 	}
 	for i, v := range x.Servers {
-		if !(v.equal(y.Servers[i])) {
+		if !(v.EqualTo(y.Servers[i])) {
 			return false
 		}
 	}
@@ -506,10 +508,10 @@ func (x *Directory) equal(y *Directory) bool {
 		x.LeaderId == y.LeaderId &&
 		x.Start == y.Start &&
 		x.Active == y.Active &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Sync) sizeWire() (n int) {
+func (x *Sync) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -529,10 +531,10 @@ func (x *Sync) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	for _, v := range x.Observations {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Facts != nil {
-		n += 1 + protowire.SizeBytes(x.Facts.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Facts.SizeWire())
 	}
 	if x.Lapsed {
 		n += 1 + 1
@@ -541,7 +543,7 @@ func (x *Sync) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.PrepareRevision))
 	}
 	for _, v := range x.Prepared {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
@@ -550,10 +552,10 @@ func (x *Sync) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Network != nil {
-		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
 	}
 	if x.NetworkCursor != nil {
-		n += 2 + protowire.SizeBytes(x.NetworkCursor.sizeWire())
+		n += 2 + protowire.SizeBytes(x.NetworkCursor.SizeWire())
 	}
 	if x.RoutedRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.RoutedRevision))
@@ -565,7 +567,7 @@ func (x *Sync) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
 	if x.Volumes != nil {
-		n += 2 + protowire.SizeBytes(x.Volumes.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Volumes.SizeWire())
 	}
 	if x.SnapshotRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SnapshotRevision))
@@ -577,243 +579,243 @@ func (x *Sync) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Found {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Searched {
 		n += 2 + 1
 	}
 	for _, v := range x.Orphaned {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Alive {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Shutdown != nil {
-		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Shutdown.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Sync) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Sync) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Shutdown != nil {
 		{
 			end := i
-			i = x.Shutdown.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Shutdown.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3442)
+		i = wire.PutVarint(b, i, 3442)
 	}
 	for k := len(x.Alive) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Alive[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Alive[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1682)
+		i = wire.PutVarint(b, i, 1682)
 	}
 	for k := len(x.Orphaned) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Orphaned[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Orphaned[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1618)
+		i = wire.PutVarint(b, i, 1618)
 	}
 	if x.Searched {
-		i = putBool(b, i, x.Searched)
-		i = putVarint(b, i, 1608)
+		i = wire.PutBool(b, i, x.Searched)
+		i = wire.PutVarint(b, i, 1608)
 	}
 	for k := len(x.Found) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Found[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Found[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	}
 	for k := len(x.SnapshotsMissing) - 1; k >= 0; k-- {
-		i = putString(b, i, x.SnapshotsMissing[k])
-		i = putVarint(b, i, 1138)
+		i = wire.PutString(b, i, x.SnapshotsMissing[k])
+		i = wire.PutVarint(b, i, 1138)
 	}
 	if x.SnapshotsKept != 0 {
-		i = putVarint(b, i, uint64(x.SnapshotsKept))
-		i = putVarint(b, i, 1128)
+		i = wire.PutVarint(b, i, uint64(x.SnapshotsKept))
+		i = wire.PutVarint(b, i, 1128)
 	}
 	if x.SnapshotRevision != 0 {
-		i = putVarint(b, i, uint64(x.SnapshotRevision))
-		i = putVarint(b, i, 1120)
+		i = wire.PutVarint(b, i, uint64(x.SnapshotRevision))
+		i = wire.PutVarint(b, i, 1120)
 	}
 	if x.Volumes != nil {
 		{
 			end := i
-			i = x.Volumes.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 970)
+		i = wire.PutVarint(b, i, 970)
 	}
 	if x.VolumeRevision != 0 {
-		i = putVarint(b, i, uint64(x.VolumeRevision))
-		i = putVarint(b, i, 960)
+		i = wire.PutVarint(b, i, uint64(x.VolumeRevision))
+		i = wire.PutVarint(b, i, 960)
 	}
 	for k := len(x.Withdrawing) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Withdrawing[k])
-		i = putVarint(b, i, 666)
+		i = wire.PutString(b, i, x.Withdrawing[k])
+		i = wire.PutVarint(b, i, 666)
 	}
 	if x.RoutedRevision != 0 {
-		i = putVarint(b, i, uint64(x.RoutedRevision))
-		i = putVarint(b, i, 656)
+		i = wire.PutVarint(b, i, uint64(x.RoutedRevision))
+		i = wire.PutVarint(b, i, 656)
 	}
 	if x.NetworkCursor != nil {
 		{
 			end := i
-			i = x.NetworkCursor.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.NetworkCursor.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 650)
+		i = wire.PutVarint(b, i, 650)
 	}
 	if x.Network != nil {
 		{
 			end := i
-			i = x.Network.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Network.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.News {
-		i = putBool(b, i, x.News)
-		i = putVarint(b, i, 96)
+		i = wire.PutBool(b, i, x.News)
+		i = wire.PutVarint(b, i, 96)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 90)
 	}
 	for k := len(x.Prepared) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Prepared[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Prepared[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.PrepareRevision != 0 {
-		i = putVarint(b, i, uint64(x.PrepareRevision))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.PrepareRevision))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Lapsed {
-		i = putBool(b, i, x.Lapsed)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.Lapsed)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Facts != nil {
 		{
 			end := i
-			i = x.Facts.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Facts.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	for k := len(x.Observations) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Observations[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Observations[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Nonce != 0 {
-		i = putVarint(b, i, uint64(x.Nonce))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Nonce))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Sync) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Sync) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 24:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 32:
-			x.Nonce = uint64(r.varint())
+			x.Nonce = uint64(r.Varint())
 		case 40:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 50:
-			x.Observations = append(x.Observations, readInto(new(Observation), r.nested()))
+			x.Observations = append(x.Observations, wire.ReadInto(new(Observation), r.Nested()))
 		case 58:
-			r.require(x.Facts == nil)
-			x.Facts = readInto(new(HostFacts), r.nested())
+			r.Require(x.Facts == nil)
+			x.Facts = wire.ReadInto(new(HostFacts), r.Nested())
 		case 64:
-			x.Lapsed = r.varint() != 0
+			x.Lapsed = r.Varint() != 0
 		case 72:
-			x.PrepareRevision = uint64(r.varint())
+			x.PrepareRevision = uint64(r.Varint())
 		case 82:
-			x.Prepared = append(x.Prepared, readInto(new(Prepared), r.nested()))
+			x.Prepared = append(x.Prepared, wire.ReadInto(new(Prepared), r.Nested()))
 		case 90:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 96:
-			x.News = r.varint() != 0
+			x.News = r.Varint() != 0
 		case 960:
-			x.VolumeRevision = uint64(r.varint())
+			x.VolumeRevision = uint64(r.Varint())
 		case 970:
-			r.require(x.Volumes == nil)
-			x.Volumes = readInto(new(VolumeInventory), r.nested())
+			r.Require(x.Volumes == nil)
+			x.Volumes = wire.ReadInto(new(VolumeInventory), r.Nested())
 		case 1120:
-			x.SnapshotRevision = uint64(r.varint())
+			x.SnapshotRevision = uint64(r.Varint())
 		case 1128:
-			x.SnapshotsKept = uint64(r.varint())
+			x.SnapshotsKept = uint64(r.Varint())
 		case 1138:
-			x.SnapshotsMissing = append(x.SnapshotsMissing, r.string())
+			x.SnapshotsMissing = append(x.SnapshotsMissing, r.Text())
 		case 1682:
-			x.Alive = append(x.Alive, readInto(new(AliveVM), r.nested()))
+			x.Alive = append(x.Alive, wire.ReadInto(new(AliveVM), r.Nested()))
 		case 1602:
-			x.Found = append(x.Found, readInto(new(FoundVM), r.nested()))
+			x.Found = append(x.Found, wire.ReadInto(new(FoundVM), r.Nested()))
 		case 1608:
-			x.Searched = r.varint() != 0
+			x.Searched = r.Varint() != 0
 		case 1618:
-			x.Orphaned = append(x.Orphaned, readInto(new(FoundVM), r.nested()))
+			x.Orphaned = append(x.Orphaned, wire.ReadInto(new(FoundVM), r.Nested()))
 		case 3442:
-			r.require(x.Shutdown == nil)
-			x.Shutdown = readInto(new(Shutdown), r.nested())
+			r.Require(x.Shutdown == nil)
+			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
 		case 642:
-			r.require(x.Network == nil)
-			x.Network = readInto(new(HostNetwork), r.nested())
+			r.Require(x.Network == nil)
+			x.Network = wire.ReadInto(new(HostNetwork), r.Nested())
 		case 650:
-			r.require(x.NetworkCursor == nil)
-			x.NetworkCursor = readInto(new(NetworkCursor), r.nested())
+			r.Require(x.NetworkCursor == nil)
+			x.NetworkCursor = wire.ReadInto(new(NetworkCursor), r.Nested())
 		case 656:
-			x.RoutedRevision = uint64(r.varint())
+			x.RoutedRevision = uint64(r.Varint())
 		case 666:
-			x.Withdrawing = append(x.Withdrawing, r.string())
+			x.Withdrawing = append(x.Withdrawing, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Sync) shallow() *Sync {
+func (x *Sync) ShallowCopy() *Sync {
 	if x == nil {
 		return nil
 	}
@@ -823,59 +825,59 @@ func (x *Sync) shallow() *Sync {
 		Epoch:            x.Epoch,
 		Nonce:            x.Nonce,
 		Revision:         x.Revision,
-		Observations:     cloneList(x.Observations),
+		Observations:     wire.CloneList(x.Observations),
 		Facts:            x.Facts,
 		Lapsed:           x.Lapsed,
 		PrepareRevision:  x.PrepareRevision,
-		Prepared:         cloneList(x.Prepared),
+		Prepared:         wire.CloneList(x.Prepared),
 		Address:          x.Address,
 		News:             x.News,
 		Network:          x.Network,
 		NetworkCursor:    x.NetworkCursor,
 		RoutedRevision:   x.RoutedRevision,
-		Withdrawing:      cloneList(x.Withdrawing),
+		Withdrawing:      wire.CloneList(x.Withdrawing),
 		VolumeRevision:   x.VolumeRevision,
 		Volumes:          x.Volumes,
 		SnapshotRevision: x.SnapshotRevision,
 		SnapshotsKept:    x.SnapshotsKept,
-		SnapshotsMissing: cloneList(x.SnapshotsMissing),
-		Found:            cloneList(x.Found),
+		SnapshotsMissing: wire.CloneList(x.SnapshotsMissing),
+		Found:            wire.CloneList(x.Found),
 		Searched:         x.Searched,
-		Orphaned:         cloneList(x.Orphaned),
-		Alive:            cloneList(x.Alive),
+		Orphaned:         wire.CloneList(x.Orphaned),
+		Alive:            wire.CloneList(x.Alive),
 		Shutdown:         x.Shutdown,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Sync) clone() *Sync {
-	if x = x.shallow(); x == nil {
+func (x *Sync) DeepCopy() *Sync {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Observations {
-		x.Observations[i] = v.clone()
+		x.Observations[i] = v.DeepCopy()
 	}
-	x.Facts = x.Facts.clone()
+	x.Facts = x.Facts.DeepCopy()
 	for i, v := range x.Prepared {
-		x.Prepared[i] = v.clone()
+		x.Prepared[i] = v.DeepCopy()
 	}
-	x.Network = x.Network.clone()
-	x.NetworkCursor = x.NetworkCursor.clone()
-	x.Volumes = x.Volumes.clone()
+	x.Network = x.Network.DeepCopy()
+	x.NetworkCursor = x.NetworkCursor.DeepCopy()
+	x.Volumes = x.Volumes.DeepCopy()
 	for i, v := range x.Found {
-		x.Found[i] = v.clone()
+		x.Found[i] = v.DeepCopy()
 	}
 	for i, v := range x.Orphaned {
-		x.Orphaned[i] = v.clone()
+		x.Orphaned[i] = v.DeepCopy()
 	}
 	for i, v := range x.Alive {
-		x.Alive[i] = v.clone()
+		x.Alive[i] = v.DeepCopy()
 	}
-	x.Shutdown = x.Shutdown.clone()
+	x.Shutdown = x.Shutdown.DeepCopy()
 	return x
 }
 
-func (x *Sync) equal(y *Sync) bool {
+func (x *Sync) EqualTo(y *Sync) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -883,7 +885,7 @@ func (x *Sync) equal(y *Sync) bool {
 		return false
 	}
 	for i, v := range x.Observations {
-		if !(v.equal(y.Observations[i])) {
+		if !(v.EqualTo(y.Observations[i])) {
 			return false
 		}
 	}
@@ -891,7 +893,7 @@ func (x *Sync) equal(y *Sync) bool {
 		return false
 	}
 	for i, v := range x.Prepared {
-		if !(v.equal(y.Prepared[i])) {
+		if !(v.EqualTo(y.Prepared[i])) {
 			return false
 		}
 	}
@@ -915,7 +917,7 @@ func (x *Sync) equal(y *Sync) bool {
 		return false
 	}
 	for i, v := range x.Found {
-		if !(v.equal(y.Found[i])) {
+		if !(v.EqualTo(y.Found[i])) {
 			return false
 		}
 	}
@@ -923,7 +925,7 @@ func (x *Sync) equal(y *Sync) bool {
 		return false
 	}
 	for i, v := range x.Orphaned {
-		if !(v.equal(y.Orphaned[i])) {
+		if !(v.EqualTo(y.Orphaned[i])) {
 			return false
 		}
 	}
@@ -931,7 +933,7 @@ func (x *Sync) equal(y *Sync) bool {
 		return false
 	}
 	for i, v := range x.Alive {
-		if !(v.equal(y.Alive[i])) {
+		if !(v.EqualTo(y.Alive[i])) {
 			return false
 		}
 	}
@@ -940,24 +942,24 @@ func (x *Sync) equal(y *Sync) bool {
 		x.Epoch == y.Epoch &&
 		x.Nonce == y.Nonce &&
 		x.Revision == y.Revision &&
-		x.Facts.equal(y.Facts) &&
+		x.Facts.EqualTo(y.Facts) &&
 		x.Lapsed == y.Lapsed &&
 		x.PrepareRevision == y.PrepareRevision &&
 		x.Address == y.Address &&
 		x.News == y.News &&
-		x.Network.equal(y.Network) &&
-		x.NetworkCursor.equal(y.NetworkCursor) &&
+		x.Network.EqualTo(y.Network) &&
+		x.NetworkCursor.EqualTo(y.NetworkCursor) &&
 		x.RoutedRevision == y.RoutedRevision &&
 		x.VolumeRevision == y.VolumeRevision &&
-		x.Volumes.equal(y.Volumes) &&
+		x.Volumes.EqualTo(y.Volumes) &&
 		x.SnapshotRevision == y.SnapshotRevision &&
 		x.SnapshotsKept == y.SnapshotsKept &&
 		x.Searched == y.Searched &&
-		x.Shutdown.equal(y.Shutdown) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Shutdown.EqualTo(y.Shutdown) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *AliveVM) sizeWire() (n int) {
+func (x *AliveVM) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -965,75 +967,75 @@ func (x *AliveVM) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AliveVM) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AliveVM) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *AliveVM) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *AliveVM) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *AliveVM) shallow() *AliveVM {
+func (x *AliveVM) ShallowCopy() *AliveVM {
 	if x == nil {
 		return nil
 	}
 	return &AliveVM{
 		Uid:           x.Uid,
 		Incarnation:   x.Incarnation,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *AliveVM) clone() *AliveVM {
-	if x = x.shallow(); x == nil {
+func (x *AliveVM) DeepCopy() *AliveVM {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
 	return x
 }
 
-func (x *AliveVM) equal(y *AliveVM) bool {
+func (x *AliveVM) EqualTo(y *AliveVM) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Uid == y.Uid &&
-		x.Incarnation.equal(y.Incarnation) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Incarnation.EqualTo(y.Incarnation) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Disposal) sizeWire() (n int) {
+func (x *Disposal) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1041,7 +1043,7 @@ func (x *Disposal) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.All {
 		n += 1 + 1
@@ -1052,54 +1054,54 @@ func (x *Disposal) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Disposal) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Disposal) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Disks[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Disks[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.All {
-		i = putBool(b, i, x.All)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.All)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Disposal) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Disposal) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 24:
-			x.All = r.varint() != 0
+			x.All = r.Varint() != 0
 		case 34:
-			x.Disks = append(x.Disks, r.string())
+			x.Disks = append(x.Disks, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Disposal) shallow() *Disposal {
+func (x *Disposal) ShallowCopy() *Disposal {
 	if x == nil {
 		return nil
 	}
@@ -1107,20 +1109,20 @@ func (x *Disposal) shallow() *Disposal {
 		Uid:           x.Uid,
 		Incarnation:   x.Incarnation,
 		All:           x.All,
-		Disks:         cloneList(x.Disks),
-		unknownFields: cloneList(x.unknownFields),
+		Disks:         wire.CloneList(x.Disks),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Disposal) clone() *Disposal {
-	if x = x.shallow(); x == nil {
+func (x *Disposal) DeepCopy() *Disposal {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
 	return x
 }
 
-func (x *Disposal) equal(y *Disposal) bool {
+func (x *Disposal) EqualTo(y *Disposal) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1133,12 +1135,12 @@ func (x *Disposal) equal(y *Disposal) bool {
 		}
 	}
 	return x.Uid == y.Uid &&
-		x.Incarnation.equal(y.Incarnation) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
 		x.All == y.All &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DiskOrder) sizeWire() (n int) {
+func (x *DiskOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1157,49 +1159,49 @@ func (x *DiskOrder) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DiskOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DiskOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.TakeOver) > 0 {
-		i = putString(b, i, x.TakeOver)
-		i = putVarint(b, i, 2402)
+		i = wire.PutString(b, i, x.TakeOver)
+		i = wire.PutVarint(b, i, 2402)
 	}
 	if x.Made {
-		i = putBool(b, i, x.Made)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Made)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DiskOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DiskOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 24:
-			x.Made = r.varint() != 0
+			x.Made = r.Varint() != 0
 		case 2402:
-			x.TakeOver = r.string()
+			x.TakeOver = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DiskOrder) shallow() *DiskOrder {
+func (x *DiskOrder) ShallowCopy() *DiskOrder {
 	if x == nil {
 		return nil
 	}
@@ -1208,18 +1210,18 @@ func (x *DiskOrder) shallow() *DiskOrder {
 		Uid:           x.Uid,
 		Made:          x.Made,
 		TakeOver:      x.TakeOver,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DiskOrder) clone() *DiskOrder {
-	if x = x.shallow(); x == nil {
+func (x *DiskOrder) DeepCopy() *DiskOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DiskOrder) equal(y *DiskOrder) bool {
+func (x *DiskOrder) EqualTo(y *DiskOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1227,10 +1229,10 @@ func (x *DiskOrder) equal(y *DiskOrder) bool {
 		x.Uid == y.Uid &&
 		x.Made == y.Made &&
 		x.TakeOver == y.TakeOver &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Grant) sizeWire() (n int) {
+func (x *Grant) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1253,7 +1255,7 @@ func (x *Grant) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Refusal))
 	}
 	if x.Settings != nil {
-		n += 1 + protowire.SizeBytes(x.Settings.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Settings.SizeWire())
 	}
 	if x.Sequence != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Sequence))
@@ -1265,10 +1267,10 @@ func (x *Grant) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.To))
 	}
 	for _, v := range x.Assignments {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Servers {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.LeaderId != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.LeaderId))
@@ -1277,13 +1279,13 @@ func (x *Grant) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.PrepareRevision))
 	}
 	for _, v := range x.Preparations {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Removed {
 		n += 2 + 1
 	}
 	if x.Network != nil {
-		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Network.SizeWire())
 	}
 	for _, v := range x.Withdrawn {
 		n += 2 + protowire.SizeBytes(len(v))
@@ -1292,7 +1294,7 @@ func (x *Grant) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
 	for _, v := range x.Volumes {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.SnapshotRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SnapshotRevision))
@@ -1301,10 +1303,10 @@ func (x *Grant) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Known {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Disposals {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.ServersRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ServersRevision))
@@ -1316,7 +1318,7 @@ func (x *Grant) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.LoggedTime))
 	}
 	if x.Shutdown != nil {
-		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Shutdown.SizeWire())
 	}
 	if x.Promoted {
 		n += 2 + 1
@@ -1324,238 +1326,238 @@ func (x *Grant) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Grant) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Grant) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Promoted {
-		i = putBool(b, i, x.Promoted)
-		i = putVarint(b, i, 3520)
+		i = wire.PutBool(b, i, x.Promoted)
+		i = wire.PutVarint(b, i, 3520)
 	}
 	if x.Shutdown != nil {
 		{
 			end := i
-			i = x.Shutdown.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Shutdown.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3442)
+		i = wire.PutVarint(b, i, 3442)
 	}
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 3368)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 3368)
 	}
 	if x.Term != 0 {
-		i = putVarint(b, i, uint64(x.Term))
-		i = putVarint(b, i, 3360)
+		i = wire.PutVarint(b, i, uint64(x.Term))
+		i = wire.PutVarint(b, i, 3360)
 	}
 	if x.ServersRevision != 0 {
-		i = putVarint(b, i, uint64(x.ServersRevision))
-		i = putVarint(b, i, 3200)
+		i = wire.PutVarint(b, i, uint64(x.ServersRevision))
+		i = wire.PutVarint(b, i, 3200)
 	}
 	for k := len(x.Disposals) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Disposals[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Disposals[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	}
 	for k := len(x.Known) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Known[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Known[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1138)
+		i = wire.PutVarint(b, i, 1138)
 	}
 	for k := len(x.Snapshots) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Snapshots[k])
-		i = putVarint(b, i, 1130)
+		i = wire.PutString(b, i, x.Snapshots[k])
+		i = wire.PutVarint(b, i, 1130)
 	}
 	if x.SnapshotRevision != 0 {
-		i = putVarint(b, i, uint64(x.SnapshotRevision))
-		i = putVarint(b, i, 1120)
+		i = wire.PutVarint(b, i, uint64(x.SnapshotRevision))
+		i = wire.PutVarint(b, i, 1120)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 970)
+		i = wire.PutVarint(b, i, 970)
 	}
 	if x.VolumeRevision != 0 {
-		i = putVarint(b, i, uint64(x.VolumeRevision))
-		i = putVarint(b, i, 960)
+		i = wire.PutVarint(b, i, uint64(x.VolumeRevision))
+		i = wire.PutVarint(b, i, 960)
 	}
 	for k := len(x.Withdrawn) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Withdrawn[k])
-		i = putVarint(b, i, 650)
+		i = wire.PutString(b, i, x.Withdrawn[k])
+		i = wire.PutVarint(b, i, 650)
 	}
 	if x.Network != nil {
 		{
 			end := i
-			i = x.Network.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Network.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.Removed {
-		i = putBool(b, i, x.Removed)
-		i = putVarint(b, i, 128)
+		i = wire.PutBool(b, i, x.Removed)
+		i = wire.PutVarint(b, i, 128)
 	}
 	for k := len(x.Preparations) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Preparations[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Preparations[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 122)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.PrepareRevision != 0 {
-		i = putVarint(b, i, uint64(x.PrepareRevision))
-		i = putVarint(b, i, 112)
+		i = wire.PutVarint(b, i, uint64(x.PrepareRevision))
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.LeaderId != 0 {
-		i = putVarint(b, i, uint64(x.LeaderId))
-		i = putVarint(b, i, 104)
+		i = wire.PutVarint(b, i, uint64(x.LeaderId))
+		i = wire.PutVarint(b, i, 104)
 	}
 	for k := len(x.Servers) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Servers[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Servers[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 98)
+		i = wire.PutVarint(b, i, 98)
 	}
 	for k := len(x.Assignments) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Assignments[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Assignments[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 90)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.To != 0 {
-		i = putVarint(b, i, uint64(x.To))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.To))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.From != 0 {
-		i = putVarint(b, i, uint64(x.From))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.From))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Settings != nil {
 		{
 			end := i
-			i = x.Settings.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Settings.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Refusal) > 0 {
-		i = putString(b, i, x.Refusal)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Refusal)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Granted {
-		i = putBool(b, i, x.Granted)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Granted)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Nonce != 0 {
-		i = putVarint(b, i, uint64(x.Nonce))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Nonce))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.BootId) > 0 {
-		i = putString(b, i, x.BootId)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.BootId)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Grant) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Grant) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.BootId = r.string()
+			x.BootId = r.Text()
 		case 24:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 32:
-			x.Nonce = uint64(r.varint())
+			x.Nonce = uint64(r.Varint())
 		case 40:
-			x.Granted = r.varint() != 0
+			x.Granted = r.Varint() != 0
 		case 50:
-			x.Refusal = r.string()
+			x.Refusal = r.Text()
 		case 58:
-			r.require(x.Settings == nil)
-			x.Settings = readInto(new(Settings), r.nested())
+			r.Require(x.Settings == nil)
+			x.Settings = wire.ReadInto(new(Settings), r.Nested())
 		case 64:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 72:
-			x.From = uint64(r.varint())
+			x.From = uint64(r.Varint())
 		case 80:
-			x.To = uint64(r.varint())
+			x.To = uint64(r.Varint())
 		case 90:
-			x.Assignments = append(x.Assignments, readInto(new(Assignment), r.nested()))
+			x.Assignments = append(x.Assignments, wire.ReadInto(new(Assignment), r.Nested()))
 		case 98:
-			x.Servers = append(x.Servers, readInto(new(Node), r.nested()))
+			x.Servers = append(x.Servers, wire.ReadInto(new(Node), r.Nested()))
 		case 3200:
-			x.ServersRevision = uint64(r.varint())
+			x.ServersRevision = uint64(r.Varint())
 		case 3360:
-			x.Term = uint64(r.varint())
+			x.Term = uint64(r.Varint())
 		case 3368:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		case 104:
-			x.LeaderId = uint64(r.varint())
+			x.LeaderId = uint64(r.Varint())
 		case 112:
-			x.PrepareRevision = uint64(r.varint())
+			x.PrepareRevision = uint64(r.Varint())
 		case 122:
-			x.Preparations = append(x.Preparations, readInto(new(Preparation), r.nested()))
+			x.Preparations = append(x.Preparations, wire.ReadInto(new(Preparation), r.Nested()))
 		case 128:
-			x.Removed = r.varint() != 0
+			x.Removed = r.Varint() != 0
 		case 960:
-			x.VolumeRevision = uint64(r.varint())
+			x.VolumeRevision = uint64(r.Varint())
 		case 970:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeOrder), r.nested()))
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeOrder), r.Nested()))
 		case 1120:
-			x.SnapshotRevision = uint64(r.varint())
+			x.SnapshotRevision = uint64(r.Varint())
 		case 1130:
-			x.Snapshots = append(x.Snapshots, r.string())
+			x.Snapshots = append(x.Snapshots, r.Text())
 		case 1138:
-			x.Known = append(x.Known, readInto(new(KnownHistory), r.nested()))
+			x.Known = append(x.Known, wire.ReadInto(new(KnownHistory), r.Nested()))
 		case 1602:
-			x.Disposals = append(x.Disposals, readInto(new(Disposal), r.nested()))
+			x.Disposals = append(x.Disposals, wire.ReadInto(new(Disposal), r.Nested()))
 		case 3442:
-			r.require(x.Shutdown == nil)
-			x.Shutdown = readInto(new(Shutdown), r.nested())
+			r.Require(x.Shutdown == nil)
+			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
 		case 642:
-			r.require(x.Network == nil)
-			x.Network = readInto(new(NetworkPage), r.nested())
+			r.Require(x.Network == nil)
+			x.Network = wire.ReadInto(new(NetworkPage), r.Nested())
 		case 3520:
-			x.Promoted = r.varint() != 0
+			x.Promoted = r.Varint() != 0
 		case 650:
-			x.Withdrawn = append(x.Withdrawn, r.string())
+			x.Withdrawn = append(x.Withdrawn, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Grant) shallow() *Grant {
+func (x *Grant) ShallowCopy() *Grant {
 	if x == nil {
 		return nil
 	}
@@ -1570,58 +1572,58 @@ func (x *Grant) shallow() *Grant {
 		Sequence:         x.Sequence,
 		From:             x.From,
 		To:               x.To,
-		Assignments:      cloneList(x.Assignments),
-		Servers:          cloneList(x.Servers),
+		Assignments:      wire.CloneList(x.Assignments),
+		Servers:          wire.CloneList(x.Servers),
 		LeaderId:         x.LeaderId,
 		PrepareRevision:  x.PrepareRevision,
-		Preparations:     cloneList(x.Preparations),
+		Preparations:     wire.CloneList(x.Preparations),
 		Removed:          x.Removed,
 		Network:          x.Network,
-		Withdrawn:        cloneList(x.Withdrawn),
+		Withdrawn:        wire.CloneList(x.Withdrawn),
 		VolumeRevision:   x.VolumeRevision,
-		Volumes:          cloneList(x.Volumes),
+		Volumes:          wire.CloneList(x.Volumes),
 		SnapshotRevision: x.SnapshotRevision,
-		Snapshots:        cloneList(x.Snapshots),
-		Known:            cloneList(x.Known),
-		Disposals:        cloneList(x.Disposals),
+		Snapshots:        wire.CloneList(x.Snapshots),
+		Known:            wire.CloneList(x.Known),
+		Disposals:        wire.CloneList(x.Disposals),
 		ServersRevision:  x.ServersRevision,
 		Term:             x.Term,
 		LoggedTime:       x.LoggedTime,
 		Shutdown:         x.Shutdown,
 		Promoted:         x.Promoted,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Grant) clone() *Grant {
-	if x = x.shallow(); x == nil {
+func (x *Grant) DeepCopy() *Grant {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Settings = x.Settings.clone()
+	x.Settings = x.Settings.DeepCopy()
 	for i, v := range x.Assignments {
-		x.Assignments[i] = v.clone()
+		x.Assignments[i] = v.DeepCopy()
 	}
 	for i, v := range x.Servers {
-		x.Servers[i] = v.clone()
+		x.Servers[i] = v.DeepCopy()
 	}
 	for i, v := range x.Preparations {
-		x.Preparations[i] = v.clone()
+		x.Preparations[i] = v.DeepCopy()
 	}
-	x.Network = x.Network.clone()
+	x.Network = x.Network.DeepCopy()
 	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
+		x.Volumes[i] = v.DeepCopy()
 	}
 	for i, v := range x.Known {
-		x.Known[i] = v.clone()
+		x.Known[i] = v.DeepCopy()
 	}
 	for i, v := range x.Disposals {
-		x.Disposals[i] = v.clone()
+		x.Disposals[i] = v.DeepCopy()
 	}
-	x.Shutdown = x.Shutdown.clone()
+	x.Shutdown = x.Shutdown.DeepCopy()
 	return x
 }
 
-func (x *Grant) equal(y *Grant) bool {
+func (x *Grant) EqualTo(y *Grant) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1629,7 +1631,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Assignments {
-		if !(v.equal(y.Assignments[i])) {
+		if !(v.EqualTo(y.Assignments[i])) {
 			return false
 		}
 	}
@@ -1637,7 +1639,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Servers {
-		if !(v.equal(y.Servers[i])) {
+		if !(v.EqualTo(y.Servers[i])) {
 			return false
 		}
 	}
@@ -1645,7 +1647,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Preparations {
-		if !(v.equal(y.Preparations[i])) {
+		if !(v.EqualTo(y.Preparations[i])) {
 			return false
 		}
 	}
@@ -1661,7 +1663,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
+		if !(v.EqualTo(y.Volumes[i])) {
 			return false
 		}
 	}
@@ -1677,7 +1679,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Known {
-		if !(v.equal(y.Known[i])) {
+		if !(v.EqualTo(y.Known[i])) {
 			return false
 		}
 	}
@@ -1685,7 +1687,7 @@ func (x *Grant) equal(y *Grant) bool {
 		return false
 	}
 	for i, v := range x.Disposals {
-		if !(v.equal(y.Disposals[i])) {
+		if !(v.EqualTo(y.Disposals[i])) {
 			return false
 		}
 	}
@@ -1695,25 +1697,25 @@ func (x *Grant) equal(y *Grant) bool {
 		x.Nonce == y.Nonce &&
 		x.Granted == y.Granted &&
 		x.Refusal == y.Refusal &&
-		x.Settings.equal(y.Settings) &&
+		x.Settings.EqualTo(y.Settings) &&
 		x.Sequence == y.Sequence &&
 		x.From == y.From &&
 		x.To == y.To &&
 		x.LeaderId == y.LeaderId &&
 		x.PrepareRevision == y.PrepareRevision &&
 		x.Removed == y.Removed &&
-		x.Network.equal(y.Network) &&
+		x.Network.EqualTo(y.Network) &&
 		x.VolumeRevision == y.VolumeRevision &&
 		x.SnapshotRevision == y.SnapshotRevision &&
 		x.ServersRevision == y.ServersRevision &&
 		x.Term == y.Term &&
 		x.LoggedTime == y.LoggedTime &&
-		x.Shutdown.equal(y.Shutdown) &&
+		x.Shutdown.EqualTo(y.Shutdown) &&
 		x.Promoted == y.Promoted &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Preparation) sizeWire() (n int) {
+func (x *Preparation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1721,7 +1723,7 @@ func (x *Preparation) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Runner != nil {
-		n += 1 + protowire.SizeBytes(x.Runner.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Runner.SizeWire())
 	}
 	for _, v := range x.Addresses {
 		n += 1 + protowire.SizeBytes(len(v))
@@ -1729,68 +1731,68 @@ func (x *Preparation) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Preparation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Preparation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Addresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Addresses[k])
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Addresses[k])
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Runner != nil {
 		{
 			end := i
-			i = x.Runner.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Preparation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Preparation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Runner == nil)
-			x.Runner = readInto(new(Runner), r.nested())
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 26:
-			x.Addresses = append(x.Addresses, r.string())
+			x.Addresses = append(x.Addresses, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Preparation) shallow() *Preparation {
+func (x *Preparation) ShallowCopy() *Preparation {
 	if x == nil {
 		return nil
 	}
 	return &Preparation{
 		Uid:           x.Uid,
 		Runner:        x.Runner,
-		Addresses:     cloneList(x.Addresses),
-		unknownFields: cloneList(x.unknownFields),
+		Addresses:     wire.CloneList(x.Addresses),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Preparation) clone() *Preparation {
-	if x = x.shallow(); x == nil {
+func (x *Preparation) DeepCopy() *Preparation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Runner = x.Runner.clone()
+	x.Runner = x.Runner.DeepCopy()
 	return x
 }
 
-func (x *Preparation) equal(y *Preparation) bool {
+func (x *Preparation) EqualTo(y *Preparation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1803,11 +1805,11 @@ func (x *Preparation) equal(y *Preparation) bool {
 		}
 	}
 	return x.Uid == y.Uid &&
-		x.Runner.equal(y.Runner) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Runner.EqualTo(y.Runner) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Assignment) sizeWire() (n int) {
+func (x *Assignment) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1818,13 +1820,13 @@ func (x *Assignment) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.Run {
 		n += 1 + 1
@@ -1845,7 +1847,7 @@ func (x *Assignment) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
 	}
 	for _, v := range x.Sources {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.SpecGeneration != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.SpecGeneration))
@@ -1854,10 +1856,10 @@ func (x *Assignment) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Pins != nil {
-		n += 1 + protowire.SizeBytes(x.Pins.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Pins.SizeWire())
 	}
 	if x.Runner != nil {
-		n += 2 + protowire.SizeBytes(x.Runner.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Runner.SizeWire())
 	}
 	for _, v := range x.RunnerAddresses {
 		n += 2 + protowire.SizeBytes(len(v))
@@ -1866,49 +1868,49 @@ func (x *Assignment) sizeWire() (n int) {
 		n += 2 + 1
 	}
 	if x.Fallback != nil {
-		n += 2 + protowire.SizeBytes(x.Fallback.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Fallback.SizeWire())
 	}
 	if x.Paused {
 		n += 2 + 1
 	}
 	if x.ArrivingBoot != nil {
-		n += 2 + protowire.SizeBytes(x.ArrivingBoot.sizeWire())
+		n += 2 + protowire.SizeBytes(x.ArrivingBoot.SizeWire())
 	}
 	for _, v := range x.Interfaces {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Devices {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Migration != nil {
-		n += 2 + protowire.SizeBytes(x.Migration.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Migration.SizeWire())
 	}
 	for _, v := range x.Volumes {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.SparedGeneration != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SparedGeneration))
 	}
 	for _, v := range x.Snapshots {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Restore != nil {
-		n += 2 + protowire.SizeBytes(x.Restore.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Restore.SizeWire())
 	}
 	for _, v := range x.Disks {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Disposal != nil {
-		n += 2 + protowire.SizeBytes(x.Disposal.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Disposal.SizeWire())
 	}
 	if x.Continues != nil {
-		n += 2 + protowire.SizeBytes(x.Continues.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Continues.SizeWire())
 	}
 	if x.UnlessRun {
 		n += 2 + 1
 	}
 	if x.PowerOrder != nil {
-		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
+		n += 2 + protowire.SizeBytes(x.PowerOrder.SizeWire())
 	}
 	if x.Abandon {
 		n += 2 + 1
@@ -1916,308 +1918,308 @@ func (x *Assignment) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Assignment) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Assignment) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Abandon {
-		i = putBool(b, i, x.Abandon)
-		i = putVarint(b, i, 3448)
+		i = wire.PutBool(b, i, x.Abandon)
+		i = wire.PutVarint(b, i, 3448)
 	}
 	if x.PowerOrder != nil {
 		{
 			end := i
-			i = x.PowerOrder.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.PowerOrder.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3282)
+		i = wire.PutVarint(b, i, 3282)
 	}
 	if x.UnlessRun {
-		i = putBool(b, i, x.UnlessRun)
-		i = putVarint(b, i, 1920)
+		i = wire.PutBool(b, i, x.UnlessRun)
+		i = wire.PutVarint(b, i, 1920)
 	}
 	if x.Continues != nil {
 		{
 			end := i
-			i = x.Continues.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Continues.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1618)
+		i = wire.PutVarint(b, i, 1618)
 	}
 	if x.Disposal != nil {
 		{
 			end := i
-			i = x.Disposal.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Disposal.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1610)
+		i = wire.PutVarint(b, i, 1610)
 	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Disks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Disks[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.Restore != nil {
 		{
 			end := i
-			i = x.Restore.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Restore.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1130)
+		i = wire.PutVarint(b, i, 1130)
 	}
 	for k := len(x.Snapshots) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Snapshots[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Snapshots[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1122)
+		i = wire.PutVarint(b, i, 1122)
 	}
 	if x.SparedGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SparedGeneration))
-		i = putVarint(b, i, 968)
+		i = wire.PutVarint(b, i, uint64(x.SparedGeneration))
+		i = wire.PutVarint(b, i, 968)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 962)
+		i = wire.PutVarint(b, i, 962)
 	}
 	if x.Migration != nil {
 		{
 			end := i
-			i = x.Migration.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Migration.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 802)
+		i = wire.PutVarint(b, i, 802)
 	}
 	for k := len(x.Devices) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Devices[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Devices[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 722)
+		i = wire.PutVarint(b, i, 722)
 	}
 	for k := len(x.Interfaces) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Interfaces[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Interfaces[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.ArrivingBoot != nil {
 		{
 			end := i
-			i = x.ArrivingBoot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.ArrivingBoot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 498)
+		i = wire.PutVarint(b, i, 498)
 	}
 	if x.Paused {
-		i = putBool(b, i, x.Paused)
-		i = putVarint(b, i, 160)
+		i = wire.PutBool(b, i, x.Paused)
+		i = wire.PutVarint(b, i, 160)
 	}
 	if x.Fallback != nil {
 		{
 			end := i
-			i = x.Fallback.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Fallback.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 154)
+		i = wire.PutVarint(b, i, 154)
 	}
 	if x.Fresh {
-		i = putBool(b, i, x.Fresh)
-		i = putVarint(b, i, 144)
+		i = wire.PutBool(b, i, x.Fresh)
+		i = wire.PutVarint(b, i, 144)
 	}
 	for k := len(x.RunnerAddresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.RunnerAddresses[k])
-		i = putVarint(b, i, 138)
+		i = wire.PutString(b, i, x.RunnerAddresses[k])
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.Runner != nil {
 		{
 			end := i
-			i = x.Runner.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 130)
+		i = wire.PutVarint(b, i, 130)
 	}
 	if x.Pins != nil {
 		{
 			end := i
-			i = x.Pins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 122)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.RestartWhenBuilt {
-		i = putBool(b, i, x.RestartWhenBuilt)
-		i = putVarint(b, i, 112)
+		i = wire.PutBool(b, i, x.RestartWhenBuilt)
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 104)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 104)
 	}
 	for k := len(x.Sources) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Sources[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Sources[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 98)
+		i = wire.PutVarint(b, i, 98)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.LeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LeaseMs))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.LeaseMs))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Lease != 0 {
-		i = putVarint(b, i, uint64(x.Lease))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.Lease))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Remove {
-		i = putBool(b, i, x.Remove)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.Remove)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.RunGeneration != 0 {
-		i = putVarint(b, i, uint64(x.RunGeneration))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.RunGeneration))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Run {
-		i = putBool(b, i, x.Run)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Run)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Assignment) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Assignment) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 26:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 32:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 42:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 48:
-			x.Run = r.varint() != 0
+			x.Run = r.Varint() != 0
 		case 968:
-			x.SparedGeneration = uint32(r.varint())
+			x.SparedGeneration = uint32(r.Varint())
 		case 56:
-			x.RunGeneration = uint32(r.varint())
+			x.RunGeneration = uint32(r.Varint())
 		case 64:
-			x.Remove = r.varint() != 0
+			x.Remove = r.Varint() != 0
 		case 72:
-			x.Lease = LeaseClass(r.varint())
+			x.Lease = LeaseClass(r.Varint())
 		case 80:
-			x.LeaseMs = uint32(r.varint())
+			x.LeaseMs = uint32(r.Varint())
 		case 88:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 98:
-			x.Sources = append(x.Sources, readInto(new(ArtifactSource), r.nested()))
+			x.Sources = append(x.Sources, wire.ReadInto(new(ArtifactSource), r.Nested()))
 		case 104:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 112:
-			x.RestartWhenBuilt = r.varint() != 0
+			x.RestartWhenBuilt = r.Varint() != 0
 		case 122:
-			r.require(x.Pins == nil)
-			x.Pins = readInto(new(Pins), r.nested())
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
 		case 130:
-			r.require(x.Runner == nil)
-			x.Runner = readInto(new(Runner), r.nested())
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 138:
-			x.RunnerAddresses = append(x.RunnerAddresses, r.string())
+			x.RunnerAddresses = append(x.RunnerAddresses, r.Text())
 		case 144:
-			x.Fresh = r.varint() != 0
+			x.Fresh = r.Varint() != 0
 		case 154:
-			r.require(x.Fallback == nil)
-			x.Fallback = readInto(new(Generation), r.nested())
+			r.Require(x.Fallback == nil)
+			x.Fallback = wire.ReadInto(new(Generation), r.Nested())
 		case 498:
-			r.require(x.ArrivingBoot == nil)
-			x.ArrivingBoot = readInto(new(BootReport), r.nested())
+			r.Require(x.ArrivingBoot == nil)
+			x.ArrivingBoot = wire.ReadInto(new(BootReport), r.Nested())
 		case 160:
-			x.Paused = r.varint() != 0
+			x.Paused = r.Varint() != 0
 		case 642:
-			x.Interfaces = append(x.Interfaces, readInto(new(InterfaceConfig), r.nested()))
+			x.Interfaces = append(x.Interfaces, wire.ReadInto(new(InterfaceConfig), r.Nested()))
 		case 722:
-			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+			x.Devices = append(x.Devices, wire.ReadInto(new(Device), r.Nested()))
 		case 962:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeConfig), r.nested()))
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeConfig), r.Nested()))
 		case 1122:
-			x.Snapshots = append(x.Snapshots, readInto(new(SnapshotOrder), r.nested()))
+			x.Snapshots = append(x.Snapshots, wire.ReadInto(new(SnapshotOrder), r.Nested()))
 		case 1130:
-			r.require(x.Restore == nil)
-			x.Restore = readInto(new(RestoreFrom), r.nested())
+			r.Require(x.Restore == nil)
+			x.Restore = wire.ReadInto(new(RestoreFrom), r.Nested())
 		case 802:
-			r.require(x.Migration == nil)
-			x.Migration = readInto(new(MigrationOrder), r.nested())
+			r.Require(x.Migration == nil)
+			x.Migration = wire.ReadInto(new(MigrationOrder), r.Nested())
 		case 1602:
-			x.Disks = append(x.Disks, readInto(new(DiskOrder), r.nested()))
+			x.Disks = append(x.Disks, wire.ReadInto(new(DiskOrder), r.Nested()))
 		case 1610:
-			r.require(x.Disposal == nil)
-			x.Disposal = readInto(new(Disposal), r.nested())
+			r.Require(x.Disposal == nil)
+			x.Disposal = wire.ReadInto(new(Disposal), r.Nested())
 		case 1618:
-			r.require(x.Continues == nil)
-			x.Continues = readInto(new(Incarnation), r.nested())
+			r.Require(x.Continues == nil)
+			x.Continues = wire.ReadInto(new(Incarnation), r.Nested())
 		case 1920:
-			x.UnlessRun = r.varint() != 0
+			x.UnlessRun = r.Varint() != 0
 		case 3282:
-			r.require(x.PowerOrder == nil)
-			x.PowerOrder = readInto(new(PowerOrder), r.nested())
+			r.Require(x.PowerOrder == nil)
+			x.PowerOrder = wire.ReadInto(new(PowerOrder), r.Nested())
 		case 3448:
-			x.Abandon = r.varint() != 0
+			x.Abandon = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Assignment) shallow() *Assignment {
+func (x *Assignment) ShallowCopy() *Assignment {
 	if x == nil {
 		return nil
 	}
@@ -2233,70 +2235,70 @@ func (x *Assignment) shallow() *Assignment {
 		Lease:            x.Lease,
 		LeaseMs:          x.LeaseMs,
 		Hypervisor:       x.Hypervisor,
-		Sources:          cloneList(x.Sources),
+		Sources:          wire.CloneList(x.Sources),
 		SpecGeneration:   x.SpecGeneration,
 		RestartWhenBuilt: x.RestartWhenBuilt,
 		Pins:             x.Pins,
 		Runner:           x.Runner,
-		RunnerAddresses:  cloneList(x.RunnerAddresses),
+		RunnerAddresses:  wire.CloneList(x.RunnerAddresses),
 		Fresh:            x.Fresh,
 		Fallback:         x.Fallback,
 		Paused:           x.Paused,
 		ArrivingBoot:     x.ArrivingBoot,
-		Interfaces:       cloneList(x.Interfaces),
-		Devices:          cloneList(x.Devices),
+		Interfaces:       wire.CloneList(x.Interfaces),
+		Devices:          wire.CloneList(x.Devices),
 		Migration:        x.Migration,
-		Volumes:          cloneList(x.Volumes),
+		Volumes:          wire.CloneList(x.Volumes),
 		SparedGeneration: x.SparedGeneration,
-		Snapshots:        cloneList(x.Snapshots),
+		Snapshots:        wire.CloneList(x.Snapshots),
 		Restore:          x.Restore,
-		Disks:            cloneList(x.Disks),
+		Disks:            wire.CloneList(x.Disks),
 		Disposal:         x.Disposal,
 		Continues:        x.Continues,
 		UnlessRun:        x.UnlessRun,
 		PowerOrder:       x.PowerOrder,
 		Abandon:          x.Abandon,
-		unknownFields:    cloneList(x.unknownFields),
+		unknownFields:    wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Assignment) clone() *Assignment {
-	if x = x.shallow(); x == nil {
+func (x *Assignment) DeepCopy() *Assignment {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
-	x.Spec = x.Spec.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
+	x.Spec = x.Spec.DeepCopy()
 	for i, v := range x.Sources {
-		x.Sources[i] = v.clone()
+		x.Sources[i] = v.DeepCopy()
 	}
-	x.Pins = x.Pins.clone()
-	x.Runner = x.Runner.clone()
-	x.Fallback = x.Fallback.clone()
-	x.ArrivingBoot = x.ArrivingBoot.clone()
+	x.Pins = x.Pins.DeepCopy()
+	x.Runner = x.Runner.DeepCopy()
+	x.Fallback = x.Fallback.DeepCopy()
+	x.ArrivingBoot = x.ArrivingBoot.DeepCopy()
 	for i, v := range x.Interfaces {
-		x.Interfaces[i] = v.clone()
+		x.Interfaces[i] = v.DeepCopy()
 	}
 	for i, v := range x.Devices {
-		x.Devices[i] = v.clone()
+		x.Devices[i] = v.DeepCopy()
 	}
-	x.Migration = x.Migration.clone()
+	x.Migration = x.Migration.DeepCopy()
 	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
+		x.Volumes[i] = v.DeepCopy()
 	}
 	for i, v := range x.Snapshots {
-		x.Snapshots[i] = v.clone()
+		x.Snapshots[i] = v.DeepCopy()
 	}
-	x.Restore = x.Restore.clone()
+	x.Restore = x.Restore.DeepCopy()
 	for i, v := range x.Disks {
-		x.Disks[i] = v.clone()
+		x.Disks[i] = v.DeepCopy()
 	}
-	x.Disposal = x.Disposal.clone()
-	x.Continues = x.Continues.clone()
-	x.PowerOrder = x.PowerOrder.clone()
+	x.Disposal = x.Disposal.DeepCopy()
+	x.Continues = x.Continues.DeepCopy()
+	x.PowerOrder = x.PowerOrder.DeepCopy()
 	return x
 }
 
-func (x *Assignment) equal(y *Assignment) bool {
+func (x *Assignment) EqualTo(y *Assignment) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2304,7 +2306,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Sources {
-		if !(v.equal(y.Sources[i])) {
+		if !(v.EqualTo(y.Sources[i])) {
 			return false
 		}
 	}
@@ -2320,7 +2322,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Interfaces {
-		if !(v.equal(y.Interfaces[i])) {
+		if !(v.EqualTo(y.Interfaces[i])) {
 			return false
 		}
 	}
@@ -2328,7 +2330,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Devices {
-		if !(v.equal(y.Devices[i])) {
+		if !(v.EqualTo(y.Devices[i])) {
 			return false
 		}
 	}
@@ -2336,7 +2338,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
+		if !(v.EqualTo(y.Volumes[i])) {
 			return false
 		}
 	}
@@ -2344,7 +2346,7 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Snapshots {
-		if !(v.equal(y.Snapshots[i])) {
+		if !(v.EqualTo(y.Snapshots[i])) {
 			return false
 		}
 	}
@@ -2352,15 +2354,15 @@ func (x *Assignment) equal(y *Assignment) bool {
 		return false
 	}
 	for i, v := range x.Disks {
-		if !(v.equal(y.Disks[i])) {
+		if !(v.EqualTo(y.Disks[i])) {
 			return false
 		}
 	}
 	return x.Uid == y.Uid &&
 		x.Name == y.Name &&
-		x.Incarnation.equal(y.Incarnation) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
 		x.Revision == y.Revision &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.Run == y.Run &&
 		x.RunGeneration == y.RunGeneration &&
 		x.Remove == y.Remove &&
@@ -2369,24 +2371,24 @@ func (x *Assignment) equal(y *Assignment) bool {
 		x.Hypervisor == y.Hypervisor &&
 		x.SpecGeneration == y.SpecGeneration &&
 		x.RestartWhenBuilt == y.RestartWhenBuilt &&
-		x.Pins.equal(y.Pins) &&
-		x.Runner.equal(y.Runner) &&
+		x.Pins.EqualTo(y.Pins) &&
+		x.Runner.EqualTo(y.Runner) &&
 		x.Fresh == y.Fresh &&
-		x.Fallback.equal(y.Fallback) &&
+		x.Fallback.EqualTo(y.Fallback) &&
 		x.Paused == y.Paused &&
-		x.ArrivingBoot.equal(y.ArrivingBoot) &&
-		x.Migration.equal(y.Migration) &&
+		x.ArrivingBoot.EqualTo(y.ArrivingBoot) &&
+		x.Migration.EqualTo(y.Migration) &&
 		x.SparedGeneration == y.SparedGeneration &&
-		x.Restore.equal(y.Restore) &&
-		x.Disposal.equal(y.Disposal) &&
-		x.Continues.equal(y.Continues) &&
+		x.Restore.EqualTo(y.Restore) &&
+		x.Disposal.EqualTo(y.Disposal) &&
+		x.Continues.EqualTo(y.Continues) &&
 		x.UnlessRun == y.UnlessRun &&
-		x.PowerOrder.equal(y.PowerOrder) &&
+		x.PowerOrder.EqualTo(y.PowerOrder) &&
 		x.Abandon == y.Abandon &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *MigrationOrder) sizeWire() (n int) {
+func (x *MigrationOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2414,67 +2416,67 @@ func (x *MigrationOrder) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MigrationOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MigrationOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Offline {
-		i = putBool(b, i, x.Offline)
-		i = putVarint(b, i, 2400)
+		i = wire.PutBool(b, i, x.Offline)
+		i = wire.PutVarint(b, i, 2400)
 	}
 	if x.Send {
-		i = putBool(b, i, x.Send)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Send)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.PeerAddress) > 0 {
-		i = putString(b, i, x.PeerAddress)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.PeerAddress)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.PeerNodeId != 0 {
-		i = putVarint(b, i, uint64(x.PeerNodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.PeerNodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Role != 0 {
-		i = putVarint(b, i, uint64(x.Role))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Role))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *MigrationOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *MigrationOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 16:
-			x.Role = MigrationRole(r.varint())
+			x.Role = MigrationRole(r.Varint())
 		case 24:
-			x.PeerNodeId = uint64(r.varint())
+			x.PeerNodeId = uint64(r.Varint())
 		case 34:
-			x.PeerAddress = r.string()
+			x.PeerAddress = r.Text()
 		case 40:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 48:
-			x.Send = r.varint() != 0
+			x.Send = r.Varint() != 0
 		case 2400:
-			x.Offline = r.varint() != 0
+			x.Offline = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *MigrationOrder) shallow() *MigrationOrder {
+func (x *MigrationOrder) ShallowCopy() *MigrationOrder {
 	if x == nil {
 		return nil
 	}
@@ -2486,18 +2488,18 @@ func (x *MigrationOrder) shallow() *MigrationOrder {
 		Attempt:       x.Attempt,
 		Send:          x.Send,
 		Offline:       x.Offline,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *MigrationOrder) clone() *MigrationOrder {
-	if x = x.shallow(); x == nil {
+func (x *MigrationOrder) DeepCopy() *MigrationOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *MigrationOrder) equal(y *MigrationOrder) bool {
+func (x *MigrationOrder) EqualTo(y *MigrationOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2508,15 +2510,15 @@ func (x *MigrationOrder) equal(y *MigrationOrder) bool {
 		x.Attempt == y.Attempt &&
 		x.Send == y.Send &&
 		x.Offline == y.Offline &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeConfig) sizeWire() (n int) {
+func (x *VolumeConfig) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Volume != nil {
-		n += 1 + protowire.SizeBytes(x.Volume.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Volume.SizeWire())
 	}
 	if len(x.Disk) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Disk))
@@ -2528,84 +2530,84 @@ func (x *VolumeConfig) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.From != nil {
-		n += 1 + protowire.SizeBytes(x.From.sizeWire())
+		n += 1 + protowire.SizeBytes(x.From.SizeWire())
 	}
 	if x.Limit != nil {
-		n += 2 + protowire.SizeBytes(x.Limit.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Limit.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeConfig) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeConfig) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Limit != nil {
 		{
 			end := i
-			i = x.Limit.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Limit.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1202)
+		i = wire.PutVarint(b, i, 1202)
 	}
 	if x.From != nil {
 		{
 			end := i
-			i = x.From.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.From.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Own {
-		i = putBool(b, i, x.Own)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Own)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.ReadOnly)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Disk) > 0 {
-		i = putString(b, i, x.Disk)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Disk)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Volume != nil {
 		{
 			end := i
-			i = x.Volume.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volume.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VolumeConfig) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeConfig) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Volume == nil)
-			x.Volume = readInto(new(VolumeOrder), r.nested())
+			r.Require(x.Volume == nil)
+			x.Volume = wire.ReadInto(new(VolumeOrder), r.Nested())
 		case 18:
-			x.Disk = r.string()
+			x.Disk = r.Text()
 		case 24:
-			x.ReadOnly = r.varint() != 0
+			x.ReadOnly = r.Varint() != 0
 		case 32:
-			x.Own = r.varint() != 0
+			x.Own = r.Varint() != 0
 		case 42:
-			r.require(x.From == nil)
-			x.From = readInto(new(DiskOrder), r.nested())
+			r.Require(x.From == nil)
+			x.From = wire.ReadInto(new(DiskOrder), r.Nested())
 		case 1202:
-			r.require(x.Limit == nil)
-			x.Limit = readInto(new(DiskLimit), r.nested())
+			r.Require(x.Limit == nil)
+			x.Limit = wire.ReadInto(new(v1.DiskLimit), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeConfig) shallow() *VolumeConfig {
+func (x *VolumeConfig) ShallowCopy() *VolumeConfig {
 	if x == nil {
 		return nil
 	}
@@ -2616,34 +2618,34 @@ func (x *VolumeConfig) shallow() *VolumeConfig {
 		Own:           x.Own,
 		From:          x.From,
 		Limit:         x.Limit,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeConfig) clone() *VolumeConfig {
-	if x = x.shallow(); x == nil {
+func (x *VolumeConfig) DeepCopy() *VolumeConfig {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Volume = x.Volume.clone()
-	x.From = x.From.clone()
-	x.Limit = x.Limit.clone()
+	x.Volume = x.Volume.DeepCopy()
+	x.From = x.From.DeepCopy()
+	x.Limit = x.Limit.DeepCopy()
 	return x
 }
 
-func (x *VolumeConfig) equal(y *VolumeConfig) bool {
+func (x *VolumeConfig) EqualTo(y *VolumeConfig) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Volume.equal(y.Volume) &&
+	return x.Volume.EqualTo(y.Volume) &&
 		x.Disk == y.Disk &&
 		x.ReadOnly == y.ReadOnly &&
 		x.Own == y.Own &&
-		x.From.equal(y.From) &&
-		x.Limit.equal(y.Limit) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.From.EqualTo(y.From) &&
+		x.Limit.EqualTo(y.Limit) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *InterfaceConfig) sizeWire() (n int) {
+func (x *InterfaceConfig) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -2677,79 +2679,79 @@ func (x *InterfaceConfig) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *InterfaceConfig) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *InterfaceConfig) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Internal {
-		i = putBool(b, i, x.Internal)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.Internal)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if len(x.Address6) > 0 {
-		i = putString(b, i, x.Address6)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.Address6)
+		i = wire.PutVarint(b, i, 66)
 	}
 	for k := len(x.Dns) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Dns[k])
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Dns[k])
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Gateway) > 0 {
-		i = putString(b, i, x.Gateway)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Gateway)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.BridgeAddress) > 0 {
-		i = putString(b, i, x.BridgeAddress)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.BridgeAddress)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Bridge) > 0 {
-		i = putString(b, i, x.Bridge)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Bridge)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Network) > 0 {
-		i = putString(b, i, x.Network)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Network)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Mac)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *InterfaceConfig) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *InterfaceConfig) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Mac = r.string()
+			x.Mac = r.Text()
 		case 18:
-			x.Network = r.string()
+			x.Network = r.Text()
 		case 26:
-			x.Bridge = r.string()
+			x.Bridge = r.Text()
 		case 34:
-			x.BridgeAddress = r.string()
+			x.BridgeAddress = r.Text()
 		case 42:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 50:
-			x.Gateway = r.string()
+			x.Gateway = r.Text()
 		case 58:
-			x.Dns = append(x.Dns, r.string())
+			x.Dns = append(x.Dns, r.Text())
 		case 66:
-			x.Address6 = r.string()
+			x.Address6 = r.Text()
 		case 72:
-			x.Internal = r.varint() != 0
+			x.Internal = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *InterfaceConfig) shallow() *InterfaceConfig {
+func (x *InterfaceConfig) ShallowCopy() *InterfaceConfig {
 	if x == nil {
 		return nil
 	}
@@ -2760,21 +2762,21 @@ func (x *InterfaceConfig) shallow() *InterfaceConfig {
 		BridgeAddress: x.BridgeAddress,
 		Address:       x.Address,
 		Gateway:       x.Gateway,
-		Dns:           cloneList(x.Dns),
+		Dns:           wire.CloneList(x.Dns),
 		Address6:      x.Address6,
 		Internal:      x.Internal,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *InterfaceConfig) clone() *InterfaceConfig {
-	if x = x.shallow(); x == nil {
+func (x *InterfaceConfig) DeepCopy() *InterfaceConfig {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *InterfaceConfig) equal(y *InterfaceConfig) bool {
+func (x *InterfaceConfig) EqualTo(y *InterfaceConfig) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2794,68 +2796,68 @@ func (x *InterfaceConfig) equal(y *InterfaceConfig) bool {
 		x.Gateway == y.Gateway &&
 		x.Address6 == y.Address6 &&
 		x.Internal == y.Internal &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Forward) sizeWire() (n int) {
+func (x *Forward) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	for _, v := range x.Commands {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Forward) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Forward) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Commands) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Commands[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Commands[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Forward) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Forward) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Commands = append(x.Commands, readInto(new(Command), r.nested()))
+			x.Commands = append(x.Commands, wire.ReadInto(new(Command), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Forward) shallow() *Forward {
+func (x *Forward) ShallowCopy() *Forward {
 	if x == nil {
 		return nil
 	}
 	return &Forward{
-		Commands:      cloneList(x.Commands),
-		unknownFields: cloneList(x.unknownFields),
+		Commands:      wire.CloneList(x.Commands),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Forward) clone() *Forward {
-	if x = x.shallow(); x == nil {
+func (x *Forward) DeepCopy() *Forward {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Commands {
-		x.Commands[i] = v.clone()
+		x.Commands[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Forward) equal(y *Forward) bool {
+func (x *Forward) EqualTo(y *Forward) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -2863,9 +2865,9 @@ func (x *Forward) equal(y *Forward) bool {
 		return false
 	}
 	for i, v := range x.Commands {
-		if !(v.equal(y.Commands[i])) {
+		if !(v.EqualTo(y.Commands[i])) {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_secret_proto_rawDesc)-855) + uint(855-len(file_blixard_log_v1_secret_proto_rawDesc))
 
-func (x *Secret) sizeWire() (n int) {
+func (x *Secret) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -31,10 +32,10 @@ func (x *Secret) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.UpdateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.UpdateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.UpdateTime))
 	}
 	if len(x.Encrypted) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Encrypted))
@@ -42,100 +43,100 @@ func (x *Secret) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Secret) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Secret) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Encrypted) > 0 {
-		i = putBytes(b, i, x.Encrypted)
-		i = putVarint(b, i, uint64(len(x.Encrypted)))
-		i = putVarint(b, i, 66)
+		i = wire.PutBytes(b, i, x.Encrypted)
+		i = wire.PutVarint(b, i, uint64(len(x.Encrypted)))
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.UpdateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.UpdateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.UpdateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Annotations) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Annotations) {
+		for _, k := range wire.Backward(few[:0], x.Annotations) {
 			end := i
-			i = putString(b, i, x.Annotations[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 34)
+			i = wire.PutString(b, i, x.Annotations[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 34)
 		}
 	}
 	if len(x.Labels) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Labels) {
+		for _, k := range wire.Backward(few[:0], x.Labels) {
 			end := i
-			i = putString(b, i, x.Labels[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 26)
+			i = wire.PutString(b, i, x.Labels[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 26)
 		}
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Secret) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Secret) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 26:
-			r.mapEntry(&x.Labels)
+			r.MapEntry(&x.Labels)
 		case 34:
-			r.mapEntry(&x.Annotations)
+			r.MapEntry(&x.Annotations)
 		case 40:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 50:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 58:
-			r.require(x.UpdateTime == nil)
-			x.UpdateTime = r.timestamp()
+			r.Require(x.UpdateTime == nil)
+			x.UpdateTime = r.Timestamp()
 		case 66:
-			x.Encrypted = r.bytes()
+			x.Encrypted = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Secret) shallow() *Secret {
+func (x *Secret) ShallowCopy() *Secret {
 	if x == nil {
 		return nil
 	}
@@ -148,38 +149,38 @@ func (x *Secret) shallow() *Secret {
 		CreateTime:    x.CreateTime,
 		UpdateTime:    x.UpdateTime,
 		Encrypted:     x.Encrypted,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Secret) clone() *Secret {
-	if x = x.shallow(); x == nil {
+func (x *Secret) DeepCopy() *Secret {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Labels = cloneMap(x.Labels)
-	x.Annotations = cloneMap(x.Annotations)
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.UpdateTime = cloneTimestamp(x.UpdateTime)
-	x.Encrypted = cloneList(x.Encrypted)
+	x.Labels = wire.CloneMap(x.Labels)
+	x.Annotations = wire.CloneMap(x.Annotations)
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.UpdateTime = wire.CloneTimestamp(x.UpdateTime)
+	x.Encrypted = wire.CloneList(x.Encrypted)
 	return x
 }
 
-func (x *Secret) equal(y *Secret) bool {
+func (x *Secret) EqualTo(y *Secret) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		equalMap(x.Labels, y.Labels) &&
-		equalMap(x.Annotations, y.Annotations) &&
+		wire.EqualMap(x.Labels, y.Labels) &&
+		wire.EqualMap(x.Annotations, y.Annotations) &&
 		x.Revision == y.Revision &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
-		equalTimestamp(x.UpdateTime, y.UpdateTime) &&
-		equalList(x.Encrypted, y.Encrypted) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.UpdateTime, y.UpdateTime) &&
+		wire.EqualList(x.Encrypted, y.Encrypted) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PutSecretOp) sizeWire() (n int) {
+func (x *PutSecretOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -195,44 +196,44 @@ func (x *PutSecretOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PutSecretOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PutSecretOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Replace {
-		i = putBool(b, i, x.Replace)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Replace)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Encrypted) > 0 {
-		i = putBytes(b, i, x.Encrypted)
-		i = putVarint(b, i, uint64(len(x.Encrypted)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Encrypted)
+		i = wire.PutVarint(b, i, uint64(len(x.Encrypted)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *PutSecretOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PutSecretOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Encrypted = r.bytes()
+			x.Encrypted = r.Bytes()
 		case 24:
-			x.Replace = r.varint() != 0
+			x.Replace = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PutSecretOp) shallow() *PutSecretOp {
+func (x *PutSecretOp) ShallowCopy() *PutSecretOp {
 	if x == nil {
 		return nil
 	}
@@ -240,29 +241,29 @@ func (x *PutSecretOp) shallow() *PutSecretOp {
 		Name:          x.Name,
 		Encrypted:     x.Encrypted,
 		Replace:       x.Replace,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PutSecretOp) clone() *PutSecretOp {
-	if x = x.shallow(); x == nil {
+func (x *PutSecretOp) DeepCopy() *PutSecretOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Encrypted = cloneList(x.Encrypted)
+	x.Encrypted = wire.CloneList(x.Encrypted)
 	return x
 }
 
-func (x *PutSecretOp) equal(y *PutSecretOp) bool {
+func (x *PutSecretOp) EqualTo(y *PutSecretOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.Encrypted, y.Encrypted) &&
+		wire.EqualList(x.Encrypted, y.Encrypted) &&
 		x.Replace == y.Replace &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ResealSecretOp) sizeWire() (n int) {
+func (x *ResealSecretOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -278,45 +279,45 @@ func (x *ResealSecretOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ResealSecretOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ResealSecretOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Replaces) > 0 {
-		i = putBytes(b, i, x.Replaces)
-		i = putVarint(b, i, uint64(len(x.Replaces)))
-		i = putVarint(b, i, 26)
+		i = wire.PutBytes(b, i, x.Replaces)
+		i = wire.PutVarint(b, i, uint64(len(x.Replaces)))
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Encrypted) > 0 {
-		i = putBytes(b, i, x.Encrypted)
-		i = putVarint(b, i, uint64(len(x.Encrypted)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Encrypted)
+		i = wire.PutVarint(b, i, uint64(len(x.Encrypted)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ResealSecretOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ResealSecretOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Encrypted = r.bytes()
+			x.Encrypted = r.Bytes()
 		case 26:
-			x.Replaces = r.bytes()
+			x.Replaces = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ResealSecretOp) shallow() *ResealSecretOp {
+func (x *ResealSecretOp) ShallowCopy() *ResealSecretOp {
 	if x == nil {
 		return nil
 	}
@@ -324,30 +325,30 @@ func (x *ResealSecretOp) shallow() *ResealSecretOp {
 		Name:          x.Name,
 		Encrypted:     x.Encrypted,
 		Replaces:      x.Replaces,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ResealSecretOp) clone() *ResealSecretOp {
-	if x = x.shallow(); x == nil {
+func (x *ResealSecretOp) DeepCopy() *ResealSecretOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Encrypted = cloneList(x.Encrypted)
-	x.Replaces = cloneList(x.Replaces)
+	x.Encrypted = wire.CloneList(x.Encrypted)
+	x.Replaces = wire.CloneList(x.Replaces)
 	return x
 }
 
-func (x *ResealSecretOp) equal(y *ResealSecretOp) bool {
+func (x *ResealSecretOp) EqualTo(y *ResealSecretOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.Encrypted, y.Encrypted) &&
-		equalList(x.Replaces, y.Replaces) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Encrypted, y.Encrypted) &&
+		wire.EqualList(x.Replaces, y.Replaces) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *DeleteSecretOp) sizeWire() (n int) {
+func (x *DeleteSecretOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -357,51 +358,51 @@ func (x *DeleteSecretOp) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeleteSecretOp) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteSecretOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *DeleteSecretOp) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *DeleteSecretOp) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *DeleteSecretOp) shallow() *DeleteSecretOp {
+func (x *DeleteSecretOp) ShallowCopy() *DeleteSecretOp {
 	if x == nil {
 		return nil
 	}
 	return &DeleteSecretOp{
 		Name:          x.Name,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *DeleteSecretOp) clone() *DeleteSecretOp {
-	if x = x.shallow(); x == nil {
+func (x *DeleteSecretOp) DeepCopy() *DeleteSecretOp {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *DeleteSecretOp) equal(y *DeleteSecretOp) bool {
+func (x *DeleteSecretOp) EqualTo(y *DeleteSecretOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

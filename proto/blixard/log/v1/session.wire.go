@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-384) + uint(384-len(file_blixard_log_v1_session_proto_rawDesc))
 
-func (x *Session) sizeWire() (n int) {
+func (x *Session) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -20,7 +21,7 @@ func (x *Session) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Deadline))
 	}
 	for _, v := range x.Items {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Ended {
 		n += 1 + 1
@@ -34,90 +35,90 @@ func (x *Session) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Session) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Session) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Owner) > 0 {
-		i = putString(b, i, x.Owner)
-		i = putVarint(b, i, 3202)
+		i = wire.PutString(b, i, x.Owner)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	if len(x.Lock) > 0 {
-		i = putString(b, i, x.Lock)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Lock)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Ended {
-		i = putBool(b, i, x.Ended)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Ended)
+		i = wire.PutVarint(b, i, 32)
 	}
 	for k := len(x.Items) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Items[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Items[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Deadline != 0 {
-		i = putVarint(b, i, uint64(x.Deadline))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Deadline))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Session) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Session) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 16:
-			x.Deadline = uint64(r.varint())
+			x.Deadline = uint64(r.Varint())
 		case 26:
-			x.Items = append(x.Items, readInto(new(SessionItem), r.nested()))
+			x.Items = append(x.Items, wire.ReadInto(new(SessionItem), r.Nested()))
 		case 32:
-			x.Ended = r.varint() != 0
+			x.Ended = r.Varint() != 0
 		case 3202:
-			x.Owner = r.string()
+			x.Owner = r.Text()
 		case 42:
-			x.Lock = r.string()
+			x.Lock = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Session) shallow() *Session {
+func (x *Session) ShallowCopy() *Session {
 	if x == nil {
 		return nil
 	}
 	return &Session{
 		Id:            x.Id,
 		Deadline:      x.Deadline,
-		Items:         cloneList(x.Items),
+		Items:         wire.CloneList(x.Items),
 		Ended:         x.Ended,
 		Lock:          x.Lock,
 		Owner:         x.Owner,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Session) clone() *Session {
-	if x = x.shallow(); x == nil {
+func (x *Session) DeepCopy() *Session {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Items {
-		x.Items[i] = v.clone()
+		x.Items[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Session) equal(y *Session) bool {
+func (x *Session) EqualTo(y *Session) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -125,7 +126,7 @@ func (x *Session) equal(y *Session) bool {
 		return false
 	}
 	for i, v := range x.Items {
-		if !(v.equal(y.Items[i])) {
+		if !(v.EqualTo(y.Items[i])) {
 			return false
 		}
 	}
@@ -134,10 +135,10 @@ func (x *Session) equal(y *Session) bool {
 		x.Ended == y.Ended &&
 		x.Lock == y.Lock &&
 		x.Owner == y.Owner &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SessionItem) sizeWire() (n int) {
+func (x *SessionItem) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -156,49 +157,49 @@ func (x *SessionItem) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SessionItem) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SessionItem) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Volume) > 0 {
-		i = putString(b, i, x.Volume)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Volume)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Snapshot) > 0 {
-		i = putString(b, i, x.Snapshot)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Snapshot)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SessionItem) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SessionItem) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 18:
-			x.Snapshot = r.string()
+			x.Snapshot = r.Text()
 		case 26:
-			x.Volume = r.string()
+			x.Volume = r.Text()
 		case 34:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SessionItem) shallow() *SessionItem {
+func (x *SessionItem) ShallowCopy() *SessionItem {
 	if x == nil {
 		return nil
 	}
@@ -207,18 +208,18 @@ func (x *SessionItem) shallow() *SessionItem {
 		Snapshot:      x.Snapshot,
 		Volume:        x.Volume,
 		Uid:           x.Uid,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SessionItem) clone() *SessionItem {
-	if x = x.shallow(); x == nil {
+func (x *SessionItem) DeepCopy() *SessionItem {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SessionItem) equal(y *SessionItem) bool {
+func (x *SessionItem) EqualTo(y *SessionItem) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -226,5 +227,5 @@ func (x *SessionItem) equal(y *SessionItem) bool {
 		x.Snapshot == y.Snapshot &&
 		x.Volume == y.Volume &&
 		x.Uid == y.Uid &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -92,8 +93,8 @@ type VMSnapshot struct {
 	// Empty: the snapshot was uploaded.
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// The spec that the VM was running.
-	Spec           *VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
-	SpecGeneration uint32  `protobuf:"varint,6,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
+	Spec           *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
+	SpecGeneration uint32     `protobuf:"varint,6,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	// SHA-256 of that spec.
 	SpecHash []byte `protobuf:"bytes,7,opt,name=spec_hash,json=specHash,proto3" json:"spec_hash,omitempty"`
 	// The host that stores the files.
@@ -101,8 +102,8 @@ type VMSnapshot struct {
 	Node   string        `protobuf:"bytes,9,opt,name=node,proto3" json:"node,omitempty"`
 	State  SnapshotState `protobuf:"varint,10,opt,name=state,proto3,enum=blixard.log.v1.SnapshotState" json:"state,omitempty"`
 	// With FAILED: the reason.
-	Message    string     `protobuf:"bytes,11,opt,name=message,proto3" json:"message,omitempty"`
-	Hypervisor Hypervisor `protobuf:"varint,12,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Message    string        `protobuf:"bytes,11,opt,name=message,proto3" json:"message,omitempty"`
+	Hypervisor v1.Hypervisor `protobuf:"varint,12,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// Set with READY.
 	Image *SnapshotImage `protobuf:"bytes,13,opt,name=image,proto3" json:"image,omitempty"`
 	// MiB of its host's disk that are accounted to it.
@@ -177,7 +178,7 @@ func (x *VMSnapshot) GetVmUid() string {
 	return ""
 }
 
-func (x *VMSnapshot) GetSpec() *VMSpec {
+func (x *VMSnapshot) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -226,11 +227,11 @@ func (x *VMSnapshot) GetMessage() string {
 	return ""
 }
 
-func (x *VMSnapshot) GetHypervisor() Hypervisor {
+func (x *VMSnapshot) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *VMSnapshot) GetImage() *SnapshotImage {
@@ -473,23 +474,23 @@ var File_blixard_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc0\x05\n" +
+	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8\x05\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
 	"\x02vm\x18\x03 \x01(\tR\x02vm\x12\x15\n" +
-	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12*\n" +
-	"\x04spec\x18\x05 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12'\n" +
+	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12&\n" +
+	"\x04spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12'\n" +
 	"\x0fspec_generation\x18\x06 \x01(\rR\x0especGeneration\x12\x1b\n" +
 	"\tspec_hash\x18\a \x01(\fR\bspecHash\x12\x17\n" +
 	"\anode_id\x18\b \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04node\x18\t \x01(\tR\x04node\x123\n" +
 	"\x05state\x18\n" +
 	" \x01(\x0e2\x1d.blixard.log.v1.SnapshotStateR\x05state\x12\x18\n" +
-	"\amessage\x18\v \x01(\tR\amessage\x12:\n" +
+	"\amessage\x18\v \x01(\tR\amessage\x126\n" +
 	"\n" +
-	"hypervisor\x18\f \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\f \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x123\n" +
 	"\x05image\x18\r \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\x12\x19\n" +
 	"\bdisk_mib\x18\x0e \x01(\x04R\adiskMib\x12;\n" +
@@ -539,16 +540,16 @@ var file_blixard_log_v1_snapshot_proto_goTypes = []any{
 	(*SnapshotImage)(nil),         // 2: blixard.log.v1.SnapshotImage
 	(*SnapshotOrder)(nil),         // 3: blixard.log.v1.SnapshotOrder
 	(*SnapshotResult)(nil),        // 4: blixard.log.v1.SnapshotResult
-	(*VMSpec)(nil),                // 5: blixard.log.v1.VMSpec
-	(Hypervisor)(0),               // 6: blixard.log.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 5: blixard.v1.VMSpec
+	(v1.Hypervisor)(0),            // 6: blixard.v1.Hypervisor
 	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
 	(*Incarnation)(nil),           // 8: blixard.log.v1.Incarnation
 	(*Tags)(nil),                  // 9: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
-	5, // 0: blixard.log.v1.VMSnapshot.spec:type_name -> blixard.log.v1.VMSpec
+	5, // 0: blixard.log.v1.VMSnapshot.spec:type_name -> blixard.v1.VMSpec
 	0, // 1: blixard.log.v1.VMSnapshot.state:type_name -> blixard.log.v1.SnapshotState
-	6, // 2: blixard.log.v1.VMSnapshot.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	6, // 2: blixard.log.v1.VMSnapshot.hypervisor:type_name -> blixard.v1.Hypervisor
 	2, // 3: blixard.log.v1.VMSnapshot.image:type_name -> blixard.log.v1.SnapshotImage
 	7, // 4: blixard.log.v1.VMSnapshot.create_time:type_name -> google.protobuf.Timestamp
 	8, // 5: blixard.log.v1.VMSnapshot.incarnation:type_name -> blixard.log.v1.Incarnation

@@ -3,13 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1342) + uint(1342-len(file_blixard_log_v1_snapshot_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1357) + uint(1357-len(file_blixard_log_v1_snapshot_proto_rawDesc))
 
-func (x *VMSnapshot) sizeWire() (n int) {
+func (x *VMSnapshot) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -26,7 +28,7 @@ func (x *VMSnapshot) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.VmUid))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.SpecGeneration != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.SpecGeneration))
@@ -50,22 +52,22 @@ func (x *VMSnapshot) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
 	}
 	if x.Image != nil {
-		n += 1 + protowire.SizeBytes(x.Image.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Image.SizeWire())
 	}
 	if x.DiskMib != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.DiskMib))
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Revision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Revision))
 	}
 	if x.Incarnation != nil {
-		n += 2 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
@@ -73,165 +75,165 @@ func (x *VMSnapshot) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VMSnapshot) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VMSnapshot) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 138)
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 128)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 128)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 122)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.DiskMib != 0 {
-		i = putVarint(b, i, uint64(x.DiskMib))
-		i = putVarint(b, i, 112)
+		i = wire.PutVarint(b, i, uint64(x.DiskMib))
+		i = wire.PutVarint(b, i, 112)
 	}
 	if x.Image != nil {
 		{
 			end := i
-			i = x.Image.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Image.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.State != 0 {
-		i = putVarint(b, i, uint64(x.State))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.State))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 74)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if len(x.SpecHash) > 0 {
-		i = putBytes(b, i, x.SpecHash)
-		i = putVarint(b, i, uint64(len(x.SpecHash)))
-		i = putVarint(b, i, 58)
+		i = wire.PutBytes(b, i, x.SpecHash)
+		i = wire.PutVarint(b, i, uint64(len(x.SpecHash)))
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.VmUid) > 0 {
-		i = putString(b, i, x.VmUid)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.VmUid)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Vm) > 0 {
-		i = putString(b, i, x.Vm)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Vm)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VMSnapshot) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VMSnapshot) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 26:
-			x.Vm = r.string()
+			x.Vm = r.Text()
 		case 34:
-			x.VmUid = r.string()
+			x.VmUid = r.Text()
 		case 42:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 48:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 58:
-			x.SpecHash = r.bytes()
+			x.SpecHash = r.Bytes()
 		case 64:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 74:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 80:
-			x.State = SnapshotState(r.varint())
+			x.State = SnapshotState(r.Varint())
 		case 90:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 96:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 106:
-			r.require(x.Image == nil)
-			x.Image = readInto(new(SnapshotImage), r.nested())
+			r.Require(x.Image == nil)
+			x.Image = wire.ReadInto(new(SnapshotImage), r.Nested())
 		case 112:
-			x.DiskMib = uint64(r.varint())
+			x.DiskMib = uint64(r.Varint())
 		case 122:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 128:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 138:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VMSnapshot) shallow() *VMSnapshot {
+func (x *VMSnapshot) ShallowCopy() *VMSnapshot {
 	if x == nil {
 		return nil
 	}
@@ -255,24 +257,24 @@ func (x *VMSnapshot) shallow() *VMSnapshot {
 		Incarnation:    x.Incarnation,
 		Tags:           x.Tags,
 		ChangeRevision: x.ChangeRevision,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VMSnapshot) clone() *VMSnapshot {
-	if x = x.shallow(); x == nil {
+func (x *VMSnapshot) DeepCopy() *VMSnapshot {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.SpecHash = cloneList(x.SpecHash)
-	x.Image = x.Image.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Incarnation = x.Incarnation.clone()
-	x.Tags = x.Tags.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.SpecHash = wire.CloneList(x.SpecHash)
+	x.Image = x.Image.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Incarnation = x.Incarnation.DeepCopy()
+	x.Tags = x.Tags.DeepCopy()
 	return x
 }
 
-func (x *VMSnapshot) equal(y *VMSnapshot) bool {
+func (x *VMSnapshot) EqualTo(y *VMSnapshot) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -280,25 +282,25 @@ func (x *VMSnapshot) equal(y *VMSnapshot) bool {
 		x.Uid == y.Uid &&
 		x.Vm == y.Vm &&
 		x.VmUid == y.VmUid &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.SpecGeneration == y.SpecGeneration &&
-		equalList(x.SpecHash, y.SpecHash) &&
+		wire.EqualList(x.SpecHash, y.SpecHash) &&
 		x.NodeId == y.NodeId &&
 		x.Node == y.Node &&
 		x.State == y.State &&
 		x.Message == y.Message &&
 		x.Hypervisor == y.Hypervisor &&
-		x.Image.equal(y.Image) &&
+		x.Image.EqualTo(y.Image) &&
 		x.DiskMib == y.DiskMib &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
-		x.Incarnation.equal(y.Incarnation) &&
-		x.Tags.equal(y.Tags) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SnapshotImage) sizeWire() (n int) {
+func (x *SnapshotImage) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -320,55 +322,55 @@ func (x *SnapshotImage) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SnapshotImage) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SnapshotImage) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.PausedMs != 0 {
-		i = putVarint(b, i, uint64(x.PausedMs))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.PausedMs))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Machine) > 0 {
-		i = putString(b, i, x.Machine)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Machine)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Version) > 0 {
-		i = putString(b, i, x.Version)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Version)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Sha256) > 0 {
-		i = putString(b, i, x.Sha256)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Sha256)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.SizeBytes != 0 {
-		i = putVarint(b, i, uint64(x.SizeBytes))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.SizeBytes))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *SnapshotImage) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SnapshotImage) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.SizeBytes = uint64(r.varint())
+			x.SizeBytes = uint64(r.Varint())
 		case 18:
-			x.Sha256 = r.string()
+			x.Sha256 = r.Text()
 		case 26:
-			x.Version = r.string()
+			x.Version = r.Text()
 		case 34:
-			x.Machine = r.string()
+			x.Machine = r.Text()
 		case 40:
-			x.PausedMs = uint32(r.varint())
+			x.PausedMs = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SnapshotImage) shallow() *SnapshotImage {
+func (x *SnapshotImage) ShallowCopy() *SnapshotImage {
 	if x == nil {
 		return nil
 	}
@@ -378,18 +380,18 @@ func (x *SnapshotImage) shallow() *SnapshotImage {
 		Version:       x.Version,
 		Machine:       x.Machine,
 		PausedMs:      x.PausedMs,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SnapshotImage) clone() *SnapshotImage {
-	if x = x.shallow(); x == nil {
+func (x *SnapshotImage) DeepCopy() *SnapshotImage {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SnapshotImage) equal(y *SnapshotImage) bool {
+func (x *SnapshotImage) EqualTo(y *SnapshotImage) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -398,10 +400,10 @@ func (x *SnapshotImage) equal(y *SnapshotImage) bool {
 		x.Version == y.Version &&
 		x.Machine == y.Machine &&
 		x.PausedMs == y.PausedMs &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SnapshotOrder) sizeWire() (n int) {
+func (x *SnapshotOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -411,56 +413,56 @@ func (x *SnapshotOrder) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SnapshotOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SnapshotOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SnapshotOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SnapshotOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SnapshotOrder) shallow() *SnapshotOrder {
+func (x *SnapshotOrder) ShallowCopy() *SnapshotOrder {
 	if x == nil {
 		return nil
 	}
 	return &SnapshotOrder{
 		Uid:           x.Uid,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SnapshotOrder) clone() *SnapshotOrder {
-	if x = x.shallow(); x == nil {
+func (x *SnapshotOrder) DeepCopy() *SnapshotOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SnapshotOrder) equal(y *SnapshotOrder) bool {
+func (x *SnapshotOrder) EqualTo(y *SnapshotOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Uid == y.Uid &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SnapshotResult) sizeWire() (n int) {
+func (x *SnapshotResult) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -468,7 +470,7 @@ func (x *SnapshotResult) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Image != nil {
-		n += 1 + protowire.SizeBytes(x.Image.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Image.SizeWire())
 	}
 	if len(x.Message) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Message))
@@ -476,48 +478,48 @@ func (x *SnapshotResult) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SnapshotResult) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SnapshotResult) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Image != nil {
 		{
 			end := i
-			i = x.Image.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Image.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *SnapshotResult) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *SnapshotResult) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			r.require(x.Image == nil)
-			x.Image = readInto(new(SnapshotImage), r.nested())
+			r.Require(x.Image == nil)
+			x.Image = wire.ReadInto(new(SnapshotImage), r.Nested())
 		case 26:
-			x.Message = r.string()
+			x.Message = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *SnapshotResult) shallow() *SnapshotResult {
+func (x *SnapshotResult) ShallowCopy() *SnapshotResult {
 	if x == nil {
 		return nil
 	}
@@ -525,24 +527,24 @@ func (x *SnapshotResult) shallow() *SnapshotResult {
 		Uid:           x.Uid,
 		Image:         x.Image,
 		Message:       x.Message,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SnapshotResult) clone() *SnapshotResult {
-	if x = x.shallow(); x == nil {
+func (x *SnapshotResult) DeepCopy() *SnapshotResult {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Image = x.Image.clone()
+	x.Image = x.Image.DeepCopy()
 	return x
 }
 
-func (x *SnapshotResult) equal(y *SnapshotResult) bool {
+func (x *SnapshotResult) EqualTo(y *SnapshotResult) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Uid == y.Uid &&
-		x.Image.equal(y.Image) &&
+		x.Image.EqualTo(y.Image) &&
 		x.Message == y.Message &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

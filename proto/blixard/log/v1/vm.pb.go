@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -22,71 +23,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Hypervisor names what runs a VM.
-type Hypervisor int32
-
-const (
-	// Any that the chosen host has and that can run the spec.
-	Hypervisor_HYPERVISOR_UNSPECIFIED      Hypervisor = 0
-	Hypervisor_HYPERVISOR_QEMU             Hypervisor = 1
-	Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR Hypervisor = 2
-	Hypervisor_HYPERVISOR_FIRECRACKER      Hypervisor = 3
-	// A supervised program without any isolation: for a first try and for tests.
-	Hypervisor_HYPERVISOR_PROCESS Hypervisor = 4
-)
-
-// Enum value maps for Hypervisor.
-var (
-	Hypervisor_name = map[int32]string{
-		0: "HYPERVISOR_UNSPECIFIED",
-		1: "HYPERVISOR_QEMU",
-		2: "HYPERVISOR_CLOUD_HYPERVISOR",
-		3: "HYPERVISOR_FIRECRACKER",
-		4: "HYPERVISOR_PROCESS",
-	}
-	Hypervisor_value = map[string]int32{
-		"HYPERVISOR_UNSPECIFIED":      0,
-		"HYPERVISOR_QEMU":             1,
-		"HYPERVISOR_CLOUD_HYPERVISOR": 2,
-		"HYPERVISOR_FIRECRACKER":      3,
-		"HYPERVISOR_PROCESS":          4,
-	}
-)
-
-func (x Hypervisor) Enum() *Hypervisor {
-	p := new(Hypervisor)
-	*p = x
-	return p
-}
-
-func (x Hypervisor) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Hypervisor) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[0].Descriptor()
-}
-
-func (Hypervisor) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[0]
-}
-
-func (x Hypervisor) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Hypervisor.Descriptor instead.
-func (Hypervisor) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
-}
-
 // Capability is a feature that only some hypervisors support. Package vmm/hypervisor has the
 // table, and docs/hypervisors.md shows it.
 type Capability int32
 
 const (
 	Capability_CAPABILITY_UNSPECIFIED Capability = 0
-	// Boots a kernel directly (VMSpec.image).
+	// Boots a kernel directly (VMSpec.boot).
 	Capability_CAPABILITY_IMAGE Capability = 1
 	// Runs what Nix built (VMSpec.nixos, VMSpec.flake).
 	Capability_CAPABILITY_NIXOS Capability = 2
@@ -193,11 +136,11 @@ func (x Capability) String() string {
 }
 
 func (Capability) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[1].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[0].Descriptor()
 }
 
 func (Capability) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[1]
+	return &file_blixard_log_v1_vm_proto_enumTypes[0]
 }
 
 func (x Capability) Number() protoreflect.EnumNumber {
@@ -206,273 +149,7 @@ func (x Capability) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Capability.Descriptor instead.
 func (Capability) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{1}
-}
-
-// Machine is the type of machine that QEMU shows a guest.
-type Machine int32
-
-const (
-	// MICROVM, and Q35 for a VM with PCI devices.
-	Machine_MACHINE_UNSPECIFIED Machine = 0
-	// No PCI bus and minimal firmware, so it boots fastest.
-	Machine_MACHINE_MICROVM Machine = 1
-	// A PC with PCI Express.
-	Machine_MACHINE_Q35 Machine = 2
-)
-
-// Enum value maps for Machine.
-var (
-	Machine_name = map[int32]string{
-		0: "MACHINE_UNSPECIFIED",
-		1: "MACHINE_MICROVM",
-		2: "MACHINE_Q35",
-	}
-	Machine_value = map[string]int32{
-		"MACHINE_UNSPECIFIED": 0,
-		"MACHINE_MICROVM":     1,
-		"MACHINE_Q35":         2,
-	}
-)
-
-func (x Machine) Enum() *Machine {
-	p := new(Machine)
-	*p = x
-	return p
-}
-
-func (x Machine) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Machine) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[2].Descriptor()
-}
-
-func (Machine) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[2]
-}
-
-func (x Machine) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Machine.Descriptor instead.
-func (Machine) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{2}
-}
-
-// TemplateUse defines whether a VM may start from a template: a booted kernel that the VMs of a host share.
-type TemplateUse int32
-
-const (
-	// Means TEMPLATE_USE_AUTO.
-	TemplateUse_TEMPLATE_USE_UNSPECIFIED TemplateUse = 0
-	// The VM starts from a template if its host has a suitable one.
-	TemplateUse_TEMPLATE_USE_AUTO TemplateUse = 1
-	// The VM always boots its kernel.
-	TemplateUse_TEMPLATE_USE_OFF TemplateUse = 2
-)
-
-// Enum value maps for TemplateUse.
-var (
-	TemplateUse_name = map[int32]string{
-		0: "TEMPLATE_USE_UNSPECIFIED",
-		1: "TEMPLATE_USE_AUTO",
-		2: "TEMPLATE_USE_OFF",
-	}
-	TemplateUse_value = map[string]int32{
-		"TEMPLATE_USE_UNSPECIFIED": 0,
-		"TEMPLATE_USE_AUTO":        1,
-		"TEMPLATE_USE_OFF":         2,
-	}
-)
-
-func (x TemplateUse) Enum() *TemplateUse {
-	p := new(TemplateUse)
-	*p = x
-	return p
-}
-
-func (x TemplateUse) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (TemplateUse) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[3].Descriptor()
-}
-
-func (TemplateUse) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[3]
-}
-
-func (x TemplateUse) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use TemplateUse.Descriptor instead.
-func (TemplateUse) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
-}
-
-type RestartPolicy int32
-
-const (
-	// Means RESTART_POLICY_ALWAYS.
-	RestartPolicy_RESTART_POLICY_UNSPECIFIED RestartPolicy = 0
-	RestartPolicy_RESTART_POLICY_ALWAYS      RestartPolicy = 1
-	// Restarted only after a crash or an exit code other than 0.
-	RestartPolicy_RESTART_POLICY_ON_FAILURE RestartPolicy = 2
-	RestartPolicy_RESTART_POLICY_NEVER      RestartPolicy = 3
-)
-
-// Enum value maps for RestartPolicy.
-var (
-	RestartPolicy_name = map[int32]string{
-		0: "RESTART_POLICY_UNSPECIFIED",
-		1: "RESTART_POLICY_ALWAYS",
-		2: "RESTART_POLICY_ON_FAILURE",
-		3: "RESTART_POLICY_NEVER",
-	}
-	RestartPolicy_value = map[string]int32{
-		"RESTART_POLICY_UNSPECIFIED": 0,
-		"RESTART_POLICY_ALWAYS":      1,
-		"RESTART_POLICY_ON_FAILURE":  2,
-		"RESTART_POLICY_NEVER":       3,
-	}
-)
-
-func (x RestartPolicy) Enum() *RestartPolicy {
-	p := new(RestartPolicy)
-	*p = x
-	return p
-}
-
-func (x RestartPolicy) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (RestartPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[4].Descriptor()
-}
-
-func (RestartPolicy) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[4]
-}
-
-func (x RestartPolicy) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use RestartPolicy.Descriptor instead.
-func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
-}
-
-// OnHostLoss selects what the cluster does when a VM's host is lost.
-type OnHostLoss int32
-
-const (
-	// REPLACE without a local volume, WAIT with one.
-	OnHostLoss_ON_HOST_LOSS_UNSPECIFIED OnHostLoss = 0
-	// The VM is placed on another host, and must therefore stop when its lease expires.
-	OnHostLoss_ON_HOST_LOSS_REPLACE OnHostLoss = 1
-	// The VM is never placed elsewhere, and keeps running through an outage of the control plane.
-	OnHostLoss_ON_HOST_LOSS_WAIT OnHostLoss = 2
-)
-
-// Enum value maps for OnHostLoss.
-var (
-	OnHostLoss_name = map[int32]string{
-		0: "ON_HOST_LOSS_UNSPECIFIED",
-		1: "ON_HOST_LOSS_REPLACE",
-		2: "ON_HOST_LOSS_WAIT",
-	}
-	OnHostLoss_value = map[string]int32{
-		"ON_HOST_LOSS_UNSPECIFIED": 0,
-		"ON_HOST_LOSS_REPLACE":     1,
-		"ON_HOST_LOSS_WAIT":        2,
-	}
-)
-
-func (x OnHostLoss) Enum() *OnHostLoss {
-	p := new(OnHostLoss)
-	*p = x
-	return p
-}
-
-func (x OnHostLoss) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (OnHostLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[5].Descriptor()
-}
-
-func (OnHostLoss) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[5]
-}
-
-func (x OnHostLoss) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use OnHostLoss.Descriptor instead.
-func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
-}
-
-// OnUpdate selects when a new spec takes effect.
-type OnUpdate int32
-
-const (
-	// Means ON_UPDATE_NEXT_START.
-	OnUpdate_ON_UPDATE_UNSPECIFIED OnUpdate = 0
-	// The new spec takes effect at the next start.
-	OnUpdate_ON_UPDATE_NEXT_START OnUpdate = 1
-	// The VM is restarted when the new spec is built.
-	OnUpdate_ON_UPDATE_RESTART OnUpdate = 2
-)
-
-// Enum value maps for OnUpdate.
-var (
-	OnUpdate_name = map[int32]string{
-		0: "ON_UPDATE_UNSPECIFIED",
-		1: "ON_UPDATE_NEXT_START",
-		2: "ON_UPDATE_RESTART",
-	}
-	OnUpdate_value = map[string]int32{
-		"ON_UPDATE_UNSPECIFIED": 0,
-		"ON_UPDATE_NEXT_START":  1,
-		"ON_UPDATE_RESTART":     2,
-	}
-)
-
-func (x OnUpdate) Enum() *OnUpdate {
-	p := new(OnUpdate)
-	*p = x
-	return p
-}
-
-func (x OnUpdate) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (OnUpdate) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[6].Descriptor()
-}
-
-func (OnUpdate) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[6]
-}
-
-func (x OnUpdate) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use OnUpdate.Descriptor instead.
-func (OnUpdate) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
 }
 
 // LeaseClass orders the leases that may bound the life of an instance, tightest last.
@@ -484,7 +161,7 @@ const (
 	LeaseClass_LEASE_CLASS_NONE LeaseClass = 1
 	// The long lease (Settings.long_lease_ms), for wait VMs.
 	LeaseClass_LEASE_CLASS_LONG LeaseClass = 2
-	// The short lease (Settings.lease_ms, or VMSpec.lease_ms), for replace VMs.
+	// The short lease (Settings.lease_ms, or VMSpec.lease), for replace VMs.
 	LeaseClass_LEASE_CLASS_SHORT LeaseClass = 3
 )
 
@@ -515,11 +192,11 @@ func (x LeaseClass) String() string {
 }
 
 func (LeaseClass) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[7].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[1].Descriptor()
 }
 
 func (LeaseClass) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[7]
+	return &file_blixard_log_v1_vm_proto_enumTypes[1]
 }
 
 func (x LeaseClass) Number() protoreflect.EnumNumber {
@@ -528,7 +205,7 @@ func (x LeaseClass) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LeaseClass.Descriptor instead.
 func (LeaseClass) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{1}
 }
 
 // Phase is the lifecycle state of a VM, as operators see it.
@@ -594,11 +271,11 @@ func (x Phase) String() string {
 }
 
 func (Phase) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[8].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[2].Descriptor()
 }
 
 func (Phase) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[8]
+	return &file_blixard_log_v1_vm_proto_enumTypes[2]
 }
 
 func (x Phase) Number() protoreflect.EnumNumber {
@@ -607,7 +284,7 @@ func (x Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Phase.Descriptor instead.
 func (Phase) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{2}
 }
 
 // HealthState is the result of a VM's health probes.
@@ -649,11 +326,11 @@ func (x HealthState) String() string {
 }
 
 func (HealthState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[3].Descriptor()
 }
 
 func (HealthState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+	return &file_blixard_log_v1_vm_proto_enumTypes[3]
 }
 
 func (x HealthState) Number() protoreflect.EnumNumber {
@@ -662,7 +339,7 @@ func (x HealthState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HealthState.Descriptor instead.
 func (HealthState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
 }
 
 // ReplicaState decides whether a replica of a service gets new connections.
@@ -718,11 +395,11 @@ func (x ReplicaState) String() string {
 }
 
 func (ReplicaState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[4].Descriptor()
 }
 
 func (ReplicaState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[10]
+	return &file_blixard_log_v1_vm_proto_enumTypes[4]
 }
 
 func (x ReplicaState) Number() protoreflect.EnumNumber {
@@ -731,7 +408,7 @@ func (x ReplicaState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaState.Descriptor instead.
 func (ReplicaState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 // BootState is how far the system in a guest has booted.
@@ -774,11 +451,11 @@ func (x BootState) String() string {
 }
 
 func (BootState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[5].Descriptor()
 }
 
 func (BootState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[11]
+	return &file_blixard_log_v1_vm_proto_enumTypes[5]
 }
 
 func (x BootState) Number() protoreflect.EnumNumber {
@@ -787,58 +464,7 @@ func (x BootState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootState.Descriptor instead.
 func (BootState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
-}
-
-// Protocol of a port.
-type Protocol int32
-
-const (
-	// Means PROTOCOL_TCP.
-	Protocol_PROTOCOL_UNSPECIFIED Protocol = 0
-	Protocol_PROTOCOL_TCP         Protocol = 1
-	Protocol_PROTOCOL_UDP         Protocol = 2
-)
-
-// Enum value maps for Protocol.
-var (
-	Protocol_name = map[int32]string{
-		0: "PROTOCOL_UNSPECIFIED",
-		1: "PROTOCOL_TCP",
-		2: "PROTOCOL_UDP",
-	}
-	Protocol_value = map[string]int32{
-		"PROTOCOL_UNSPECIFIED": 0,
-		"PROTOCOL_TCP":         1,
-		"PROTOCOL_UDP":         2,
-	}
-)
-
-func (x Protocol) Enum() *Protocol {
-	p := new(Protocol)
-	*p = x
-	return p
-}
-
-func (x Protocol) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[12].Descriptor()
-}
-
-func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[12]
-}
-
-func (x Protocol) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Protocol.Descriptor instead.
-func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 // MigrationState is the progress of a migration.
@@ -908,11 +534,11 @@ func (x MigrationState) String() string {
 }
 
 func (MigrationState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[13].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[6].Descriptor()
 }
 
 func (MigrationState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[13]
+	return &file_blixard_log_v1_vm_proto_enumTypes[6]
 }
 
 func (x MigrationState) Number() protoreflect.EnumNumber {
@@ -921,2406 +547,7 @@ func (x MigrationState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationState.Descriptor instead.
 func (MigrationState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
-}
-
-// Artifact names content by its SHA-256.
-type Artifact struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 64 lowercase hexadecimal digits.
-	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Bytes.
-	Size          uint64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Artifact) Reset() {
-	*x = Artifact{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Artifact) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Artifact) ProtoMessage() {}
-
-func (x *Artifact) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Artifact.ProtoReflect.Descriptor instead.
-func (*Artifact) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *Artifact) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *Artifact) GetSize() uint64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-// Image boots a kernel directly, without Nix.
-type Image struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Kernel *Artifact              `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// Optional.
-	Initrd *Artifact `protobuf:"bytes,2,opt,name=initrd,proto3" json:"initrd,omitempty"`
-	// Appended to the arguments that the runner itself needs.
-	Cmdline string  `protobuf:"bytes,3,opt,name=cmdline,proto3" json:"cmdline,omitempty"`
-	Disks   []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
-	// The program that the guest agent starts; unset: the initrd decides.
-	Program       *Program `protobuf:"bytes,250,opt,name=program,proto3" json:"program,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Image) Reset() {
-	*x = Image{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Image) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Image) ProtoMessage() {}
-
-func (x *Image) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Image.ProtoReflect.Descriptor instead.
-func (*Image) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Image) GetKernel() *Artifact {
-	if x != nil {
-		return x.Kernel
-	}
-	return nil
-}
-
-func (x *Image) GetInitrd() *Artifact {
-	if x != nil {
-		return x.Initrd
-	}
-	return nil
-}
-
-func (x *Image) GetCmdline() string {
-	if x != nil {
-		return x.Cmdline
-	}
-	return ""
-}
-
-func (x *Image) GetDisks() []*Disk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *Image) GetProgram() *Program {
-	if x != nil {
-		return x.Program
-	}
-	return nil
-}
-
-// Program is started by the guest agent. The disk named root is its root file system, and the disk
-// named writable-layer takes its writes.
-type Program struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 256, and 64 KiB with env.
-	Argv []string          `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
-	Env  map[string]string `protobuf:"bytes,2,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Empty: /
-	WorkingDir string `protobuf:"bytes,3,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
-	// USER, USER:GROUP, or numbers; empty: root.
-	User  string        `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
-	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
-	// Such as SIGQUIT; empty: SIGTERM.
-	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
-	// The mount points of ContainerImage.files. Their disks are named files-0, files-1 and so on.
-	FilePaths []string `protobuf:"bytes,60,rep,name=file_paths,json=filePaths,proto3" json:"file_paths,omitempty"`
-	// The program gets a terminal.
-	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// The input of the program stays open without a client.
-	KeepInput bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
-	// ContainerImage.reference when the VM got the image. It is only shown.
-	Image string `protobuf:"bytes,700,opt,name=image,proto3" json:"image,omitempty"`
-	// The directory on the disk named writable-layer that the program writes. See package writable layers.
-	WritableLayer uint64 `protobuf:"varint,710,opt,name=writable_layer,json=writableLayer,proto3" json:"writable_layer,omitempty"`
-	// Other writable layers that the guest must not delete, at most 8.
-	KeptWritableLayers []uint64 `protobuf:"varint,711,rep,packed,name=kept_writable_layers,json=keptWritableLayers,proto3" json:"kept_writable_layers,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *Program) Reset() {
-	*x = Program{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Program) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Program) ProtoMessage() {}
-
-func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Program.ProtoReflect.Descriptor instead.
-func (*Program) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *Program) GetArgv() []string {
-	if x != nil {
-		return x.Argv
-	}
-	return nil
-}
-
-func (x *Program) GetEnv() map[string]string {
-	if x != nil {
-		return x.Env
-	}
-	return nil
-}
-
-func (x *Program) GetWorkingDir() string {
-	if x != nil {
-		return x.WorkingDir
-	}
-	return ""
-}
-
-func (x *Program) GetUser() string {
-	if x != nil {
-		return x.User
-	}
-	return ""
-}
-
-func (x *Program) GetGuest() *GuestOptions {
-	if x != nil {
-		return x.Guest
-	}
-	return nil
-}
-
-func (x *Program) GetStopSignal() string {
-	if x != nil {
-		return x.StopSignal
-	}
-	return ""
-}
-
-func (x *Program) GetFilePaths() []string {
-	if x != nil {
-		return x.FilePaths
-	}
-	return nil
-}
-
-func (x *Program) GetTerminal() bool {
-	if x != nil {
-		return x.Terminal
-	}
-	return false
-}
-
-func (x *Program) GetKeepInput() bool {
-	if x != nil {
-		return x.KeepInput
-	}
-	return false
-}
-
-func (x *Program) GetImage() string {
-	if x != nil {
-		return x.Image
-	}
-	return ""
-}
-
-func (x *Program) GetWritableLayer() uint64 {
-	if x != nil {
-		return x.WritableLayer
-	}
-	return 0
-}
-
-func (x *Program) GetKeptWritableLayers() []uint64 {
-	if x != nil {
-		return x.KeptWritableLayers
-	}
-	return nil
-}
-
-// ContainerImage names a container image of the cluster. The name is resolved when the VM is
-// created, and VM.spec has the result: an Image with a Program.
-type ContainerImage struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Such as nginx:1.29, or sha256:DIGEST for the digest of the artifact.
-	Reference string `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
-	// Instead of the image's entry point and command.
-	Entrypoint []string `protobuf:"bytes,2,rep,name=entrypoint,proto3" json:"entrypoint,omitempty"`
-	// Instead of the image's command.
-	Args []string `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
-	// Besides the image's.
-	Env map[string]string `protobuf:"bytes,4,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Empty: the image's.
-	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
-	// As Program.user; empty: the image's.
-	User  string        `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
-	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
-	// MiB that the VM can write besides the image; 0 means 20480.
-	SizeMib uint64 `protobuf:"varint,7,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// At most 8.
-	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
-	// See Program.
-	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// Paths that get an unnamed volume, besides the image's.
-	Volumes []string `protobuf:"bytes,410,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// As Program.stop_signal; empty: the image's.
-	StopSignal string `protobuf:"bytes,411,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
-	// See Program.
-	KeepInput     bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ContainerImage) Reset() {
-	*x = ContainerImage{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ContainerImage) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ContainerImage) ProtoMessage() {}
-
-func (x *ContainerImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ContainerImage.ProtoReflect.Descriptor instead.
-func (*ContainerImage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ContainerImage) GetReference() string {
-	if x != nil {
-		return x.Reference
-	}
-	return ""
-}
-
-func (x *ContainerImage) GetEntrypoint() []string {
-	if x != nil {
-		return x.Entrypoint
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetArgs() []string {
-	if x != nil {
-		return x.Args
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetEnv() map[string]string {
-	if x != nil {
-		return x.Env
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetWorkingDir() string {
-	if x != nil {
-		return x.WorkingDir
-	}
-	return ""
-}
-
-func (x *ContainerImage) GetUser() string {
-	if x != nil {
-		return x.User
-	}
-	return ""
-}
-
-func (x *ContainerImage) GetGuest() *GuestOptions {
-	if x != nil {
-		return x.Guest
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-func (x *ContainerImage) GetFiles() []*MountedFiles {
-	if x != nil {
-		return x.Files
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetTerminal() bool {
-	if x != nil {
-		return x.Terminal
-	}
-	return false
-}
-
-func (x *ContainerImage) GetVolumes() []string {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *ContainerImage) GetStopSignal() string {
-	if x != nil {
-		return x.StopSignal
-	}
-	return ""
-}
-
-func (x *ContainerImage) GetKeepInput() bool {
-	if x != nil {
-		return x.KeepInput
-	}
-	return false
-}
-
-// GuestOptions change what a program finds in its guest. The public API describes the fields, and
-// package vmm/bootspec parses them.
-type GuestOptions struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Hostname        string                 `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	DomainName      string                 `protobuf:"bytes,2,opt,name=domain_name,json=domainName,proto3" json:"domain_name,omitempty"`
-	ExtraHosts      []string               `protobuf:"bytes,3,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"`
-	Dns             []string               `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
-	DnsSearch       []string               `protobuf:"bytes,5,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
-	DnsOptions      []string               `protobuf:"bytes,6,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
-	Tmpfs           []string               `protobuf:"bytes,7,rep,name=tmpfs,proto3" json:"tmpfs,omitempty"`
-	ReadOnly        bool                   `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	Ulimits         []string               `protobuf:"bytes,9,rep,name=ulimits,proto3" json:"ulimits,omitempty"`
-	ShmSizeBytes    uint64                 `protobuf:"varint,10,opt,name=shm_size_bytes,json=shmSizeBytes,proto3" json:"shm_size_bytes,omitempty"`
-	Init            bool                   `protobuf:"varint,11,opt,name=init,proto3" json:"init,omitempty"`
-	Groups          []string               `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
-	Sysctls         []string               `protobuf:"bytes,13,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
-	CapDrop         []string               `protobuf:"bytes,14,rep,name=cap_drop,json=capDrop,proto3" json:"cap_drop,omitempty"`
-	CapAdd          []string               `protobuf:"bytes,15,rep,name=cap_add,json=capAdd,proto3" json:"cap_add,omitempty"`
-	NoNewPrivileges bool                   `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
-	PidsLimit       uint32                 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *GuestOptions) Reset() {
-	*x = GuestOptions{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GuestOptions) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GuestOptions) ProtoMessage() {}
-
-func (x *GuestOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
-func (*GuestOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *GuestOptions) GetHostname() string {
-	if x != nil {
-		return x.Hostname
-	}
-	return ""
-}
-
-func (x *GuestOptions) GetDomainName() string {
-	if x != nil {
-		return x.DomainName
-	}
-	return ""
-}
-
-func (x *GuestOptions) GetExtraHosts() []string {
-	if x != nil {
-		return x.ExtraHosts
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetDns() []string {
-	if x != nil {
-		return x.Dns
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetDnsSearch() []string {
-	if x != nil {
-		return x.DnsSearch
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetDnsOptions() []string {
-	if x != nil {
-		return x.DnsOptions
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetTmpfs() []string {
-	if x != nil {
-		return x.Tmpfs
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-func (x *GuestOptions) GetUlimits() []string {
-	if x != nil {
-		return x.Ulimits
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetShmSizeBytes() uint64 {
-	if x != nil {
-		return x.ShmSizeBytes
-	}
-	return 0
-}
-
-func (x *GuestOptions) GetInit() bool {
-	if x != nil {
-		return x.Init
-	}
-	return false
-}
-
-func (x *GuestOptions) GetGroups() []string {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetSysctls() []string {
-	if x != nil {
-		return x.Sysctls
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetCapDrop() []string {
-	if x != nil {
-		return x.CapDrop
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetCapAdd() []string {
-	if x != nil {
-		return x.CapAdd
-	}
-	return nil
-}
-
-func (x *GuestOptions) GetNoNewPrivileges() bool {
-	if x != nil {
-		return x.NoNewPrivileges
-	}
-	return false
-}
-
-func (x *GuestOptions) GetPidsLimit() uint32 {
-	if x != nil {
-		return x.PidsLimit
-	}
-	return 0
-}
-
-// MountedFiles is a read-only upload of a file or a directory of the user.
-type MountedFiles struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// An EROFS file system, in which the upload has the name content.
-	Source *Artifact `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
-	// Absolute path in the guest. A new volume with the same mount point is filled with the files.
-	MountPoint    string `protobuf:"bytes,2,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MountedFiles) Reset() {
-	*x = MountedFiles{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MountedFiles) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MountedFiles) ProtoMessage() {}
-
-func (x *MountedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
-func (*MountedFiles) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *MountedFiles) GetSource() *Artifact {
-	if x != nil {
-		return x.Source
-	}
-	return nil
-}
-
-func (x *MountedFiles) GetMountPoint() string {
-	if x != nil {
-		return x.MountPoint
-	}
-	return ""
-}
-
-// Disk belongs to one VM, and begins empty or with the content of an artifact.
-type Disk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// [a-z0-9-]{1,20}, unique in the VM; the guest sees it as the disk's serial.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Initial content: a raw or qcow2 image, without a backing file. The VM's disk is
-	// always raw. Empty: a blank disk of size_mib.
-	Source *Artifact `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
-	// MiB; at least the size of the disk in source. 0: that size.
-	SizeMib  uint64 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	ReadOnly bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// A change takes effect at the next start.
-	Limit         *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Disk) Reset() {
-	*x = Disk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Disk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Disk) ProtoMessage() {}
-
-func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Disk.ProtoReflect.Descriptor instead.
-func (*Disk) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Disk) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Disk) GetSource() *Artifact {
-	if x != nil {
-		return x.Source
-	}
-	return nil
-}
-
-func (x *Disk) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-func (x *Disk) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-func (x *Disk) GetLimit() *DiskLimit {
-	if x != nil {
-		return x.Limit
-	}
-	return nil
-}
-
-// Process is a program run as a VM would be, without isolation.
-type Process struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// argv[0] is an absolute path on the host.
-	Argv          []string          `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
-	Env           map[string]string `protobuf:"bytes,2,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Process) Reset() {
-	*x = Process{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Process) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Process) ProtoMessage() {}
-
-func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Process.ProtoReflect.Descriptor instead.
-func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *Process) GetArgv() []string {
-	if x != nil {
-		return x.Argv
-	}
-	return nil
-}
-
-func (x *Process) GetEnv() map[string]string {
-	if x != nil {
-		return x.Env
-	}
-	return nil
-}
-
-// Nixos is a NixOS system that microvm.nix builds into a VM. Errors beyond this schema appear when
-// Nix builds it.
-type Nixos struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 8.
-	Networks []*Network `protobuf:"bytes,1,rep,name=networks,proto3" json:"networks,omitempty"`
-	// At most 16. Without a root volume, / is a tmpfs.
-	Volumes []*Volume `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Host directories, at most 16. Firecracker does not support them.
-	Shares []*Share `protobuf:"bytes,3,rep,name=shares,proto3" json:"shares,omitempty"`
-	// NixOS modules, at most 64; they may set any option, also one of the profiles'.
-	Modules []*NixosModule `protobuf:"bytes,4,rep,name=modules,proto3" json:"modules,omitempty"`
-	// flake-parts modules that the input blixard-modules exports, by name
-	// (flakeModules.NAME), at most 16; they see the whole generated flake.
-	FlakeModules []string `protobuf:"bytes,5,rep,name=flake_modules,json=flakeModules,proto3" json:"flake_modules,omitempty"`
-	Kernel       *Kernel  `protobuf:"bytes,6,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// A shell script that the guest runs as root at each boot (blixard-init.service);
-	// at most 64 KiB.
-	Init string `protobuf:"bytes,7,opt,name=init,proto3" json:"init,omitempty"`
-	// 3 to 4294967294; 0: derived from the uid.
-	VsockCid      uint32 `protobuf:"varint,8,opt,name=vsock_cid,json=vsockCid,proto3" json:"vsock_cid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Nixos) Reset() {
-	*x = Nixos{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Nixos) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Nixos) ProtoMessage() {}
-
-func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
-func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *Nixos) GetNetworks() []*Network {
-	if x != nil {
-		return x.Networks
-	}
-	return nil
-}
-
-func (x *Nixos) GetVolumes() []*Volume {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *Nixos) GetShares() []*Share {
-	if x != nil {
-		return x.Shares
-	}
-	return nil
-}
-
-func (x *Nixos) GetModules() []*NixosModule {
-	if x != nil {
-		return x.Modules
-	}
-	return nil
-}
-
-func (x *Nixos) GetFlakeModules() []string {
-	if x != nil {
-		return x.FlakeModules
-	}
-	return nil
-}
-
-func (x *Nixos) GetKernel() *Kernel {
-	if x != nil {
-		return x.Kernel
-	}
-	return nil
-}
-
-func (x *Nixos) GetInit() string {
-	if x != nil {
-		return x.Init
-	}
-	return ""
-}
-
-func (x *Nixos) GetVsockCid() uint32 {
-	if x != nil {
-		return x.VsockCid
-	}
-	return 0
-}
-
-// Network is one interface of the guest. Which kinds there are depends on the
-// hypervisor: QEMU has both, the others have taps only.
-type Network struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*Network_Tap
-	//	*Network_User
-	Kind          isNetwork_Kind `protobuf_oneof:"kind"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Network) Reset() {
-	*x = Network{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Network) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Network) ProtoMessage() {}
-
-func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Network.ProtoReflect.Descriptor instead.
-func (*Network) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *Network) GetKind() isNetwork_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return nil
-}
-
-func (x *Network) GetTap() *Tap {
-	if x != nil {
-		if x, ok := x.Kind.(*Network_Tap); ok {
-			return x.Tap
-		}
-	}
-	return nil
-}
-
-func (x *Network) GetUser() *UserNetwork {
-	if x != nil {
-		if x, ok := x.Kind.(*Network_User); ok {
-			return x.User
-		}
-	}
-	return nil
-}
-
-type isNetwork_Kind interface {
-	isNetwork_Kind()
-}
-
-type Network_Tap struct {
-	Tap *Tap `protobuf:"bytes,1,opt,name=tap,proto3,oneof"`
-}
-
-type Network_User struct {
-	User *UserNetwork `protobuf:"bytes,2,opt,name=user,proto3,oneof"`
-}
-
-func (*Network_Tap) isNetwork_Kind() {}
-
-func (*Network_User) isNetwork_Kind() {}
-
-// Tap is a host interface that is connected to the guest.
-type Tap struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name on the host, at most 15 characters [A-Za-z0-9_-]; empty: derived from the uid.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The host bridge to attach to, with the same rules as id; empty: none.
-	Bridge string `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"`
-	// The guest's address, as 02:00:00:00:00:01; empty: derived from the uid.
-	Mac           string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Tap) Reset() {
-	*x = Tap{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Tap) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Tap) ProtoMessage() {}
-
-func (x *Tap) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Tap.ProtoReflect.Descriptor instead.
-func (*Tap) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *Tap) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *Tap) GetBridge() string {
-	if x != nil {
-		return x.Bridge
-	}
-	return ""
-}
-
-func (x *Tap) GetMac() string {
-	if x != nil {
-		return x.Mac
-	}
-	return ""
-}
-
-// UserNetwork uses the hypervisor's NAT, for outgoing connections only.
-type UserNetwork struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See Tap.
-	Mac           string `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UserNetwork) Reset() {
-	*x = UserNetwork{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UserNetwork) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UserNetwork) ProtoMessage() {}
-
-func (x *UserNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UserNetwork.ProtoReflect.Descriptor instead.
-func (*UserNetwork) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *UserNetwork) GetMac() string {
-	if x != nil {
-		return x.Mac
-	}
-	return ""
-}
-
-// Volume is a disk of the guest that outlives a restart on the same host.
-type Volume struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*Volume_Root
-	//	*Volume_Data
-	Kind          isVolume_Kind `protobuf_oneof:"kind"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Volume) Reset() {
-	*x = Volume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Volume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Volume) ProtoMessage() {}
-
-func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Volume.ProtoReflect.Descriptor instead.
-func (*Volume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *Volume) GetKind() isVolume_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return nil
-}
-
-func (x *Volume) GetRoot() *RootVolume {
-	if x != nil {
-		if x, ok := x.Kind.(*Volume_Root); ok {
-			return x.Root
-		}
-	}
-	return nil
-}
-
-func (x *Volume) GetData() *DataVolume {
-	if x != nil {
-		if x, ok := x.Kind.(*Volume_Data); ok {
-			return x.Data
-		}
-	}
-	return nil
-}
-
-type isVolume_Kind interface {
-	isVolume_Kind()
-}
-
-type Volume_Root struct {
-	Root *RootVolume `protobuf:"bytes,1,opt,name=root,proto3,oneof"`
-}
-
-type Volume_Data struct {
-	Data *DataVolume `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
-}
-
-func (*Volume_Root) isVolume_Kind() {}
-
-func (*Volume_Data) isVolume_Kind() {}
-
-// RootVolume holds / of the guest, formatted when it is first used. At most one.
-type RootVolume struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// MiB, at least 16; not changed once the volume is there.
-	SizeMib       uint64 `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RootVolume) Reset() {
-	*x = RootVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RootVolume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RootVolume) ProtoMessage() {}
-
-func (x *RootVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RootVolume.ProtoReflect.Descriptor instead.
-func (*RootVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *RootVolume) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-// DataVolume is another disk.
-type DataVolume struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The image on the host: a name in the VM's directory, such as db.img, or an absolute path.
-	// [A-Za-z0-9._/+@-], unique in the VM.
-	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	// MiB, at least 16. A missing image is created and formatted (ext4). 0: the image must exist,
-	// with a file system.
-	SizeMib  uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Absolute path in the guest, unique in the VM; empty: not mounted.
-	MountPoint    string `protobuf:"bytes,4,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DataVolume) Reset() {
-	*x = DataVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DataVolume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DataVolume) ProtoMessage() {}
-
-func (x *DataVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DataVolume.ProtoReflect.Descriptor instead.
-func (*DataVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *DataVolume) GetPath() string {
-	if x != nil {
-		return x.Path
-	}
-	return ""
-}
-
-func (x *DataVolume) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-func (x *DataVolume) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-func (x *DataVolume) GetMountPoint() string {
-	if x != nil {
-		return x.MountPoint
-	}
-	return ""
-}
-
-// Share is a host directory that is shared with the guest (virtiofs).
-type Share struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// [A-Za-z0-9_-]{1,36}, unique in the VM.
-	Tag string `protobuf:"bytes,1,opt,name=tag,proto3" json:"tag,omitempty"`
-	// Absolute path on the host, [A-Za-z0-9._/+@-].
-	Source string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
-	// Absolute path in the guest, unique in the VM.
-	MountPoint string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	ReadOnly   bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// The id of the host's user who has granted the share, and with whose rights it is served. The source
-	// can then be any file or directory. Only with a mount point and a program.
-	User          string `protobuf:"bytes,60,opt,name=user,proto3" json:"user,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Share) Reset() {
-	*x = Share{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Share) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Share) ProtoMessage() {}
-
-func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Share.ProtoReflect.Descriptor instead.
-func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *Share) GetTag() string {
-	if x != nil {
-		return x.Tag
-	}
-	return ""
-}
-
-func (x *Share) GetSource() string {
-	if x != nil {
-		return x.Source
-	}
-	return ""
-}
-
-func (x *Share) GetMountPoint() string {
-	if x != nil {
-		return x.MountPoint
-	}
-	return ""
-}
-
-func (x *Share) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-func (x *Share) GetUser() string {
-	if x != nil {
-		return x.User
-	}
-	return ""
-}
-
-// NixosModule adds to the guest's configuration.
-type NixosModule struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Source:
-	//
-	//	*NixosModule_Inline
-	//	*NixosModule_File
-	//	*NixosModule_FlakePart
-	Source        isNixosModule_Source `protobuf_oneof:"source"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NixosModule) Reset() {
-	*x = NixosModule{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NixosModule) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NixosModule) ProtoMessage() {}
-
-func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
-func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *NixosModule) GetSource() isNixosModule_Source {
-	if x != nil {
-		return x.Source
-	}
-	return nil
-}
-
-func (x *NixosModule) GetInline() string {
-	if x != nil {
-		if x, ok := x.Source.(*NixosModule_Inline); ok {
-			return x.Inline
-		}
-	}
-	return ""
-}
-
-func (x *NixosModule) GetFile() *Artifact {
-	if x != nil {
-		if x, ok := x.Source.(*NixosModule_File); ok {
-			return x.File
-		}
-	}
-	return nil
-}
-
-func (x *NixosModule) GetFlakePart() string {
-	if x != nil {
-		if x, ok := x.Source.(*NixosModule_FlakePart); ok {
-			return x.FlakePart
-		}
-	}
-	return ""
-}
-
-type isNixosModule_Source interface {
-	isNixosModule_Source()
-}
-
-type NixosModule_Inline struct {
-	// The text of a module; at most 256 KiB.
-	Inline string `protobuf:"bytes,1,opt,name=inline,proto3,oneof"`
-}
-
-type NixosModule_File struct {
-	// A file with a module; at most 1 MiB.
-	File *Artifact `protobuf:"bytes,2,opt,name=file,proto3,oneof"`
-}
-
-type NixosModule_FlakePart struct {
-	// A module that the input blixard-modules exports (nixosModules.NAME), such
-	// as webserver, database, container or monitoring.
-	FlakePart string `protobuf:"bytes,3,opt,name=flake_part,json=flakePart,proto3,oneof"`
-}
-
-func (*NixosModule_Inline) isNixosModule_Source() {}
-
-func (*NixosModule_File) isNixosModule_Source() {}
-
-func (*NixosModule_FlakePart) isNixosModule_Source() {}
-
-// Kernel chooses what the guest boots.
-type Kernel struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Attribute of nixpkgs that is a set of kernel packages, such as
-	// linuxPackages_latest; empty: the default.
-	Package string `protobuf:"bytes,1,opt,name=package,proto3" json:"package,omitempty"`
-	// Arguments, at most 64, each in printable ASCII without blanks or quotes.
-	Params        []string `protobuf:"bytes,2,rep,name=params,proto3" json:"params,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Kernel) Reset() {
-	*x = Kernel{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Kernel) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Kernel) ProtoMessage() {}
-
-func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
-func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *Kernel) GetPackage() string {
-	if x != nil {
-		return x.Package
-	}
-	return ""
-}
-
-func (x *Kernel) GetParams() []string {
-	if x != nil {
-		return x.Params
-	}
-	return nil
-}
-
-// Flake is a user's flake that defines a microvm.nix VM.
-type Flake struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to From:
-	//
-	//	*Flake_Ref
-	//	*Flake_Packed
-	//	*Flake_Closure
-	From isFlake_From `protobuf_oneof:"from"`
-	// The name of a nixosConfiguration or of a runner package, or a whole path such as
-	// packages.x86_64-linux.web. Empty: the VM's name.
-	Attribute string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
-	// The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
-	StorePath string `protobuf:"bytes,5,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
-	// The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
-	// The build fails if the flake has other values. Unset for a package that is a runner.
-	Config        *MicrovmConfig `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Flake) Reset() {
-	*x = Flake{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Flake) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Flake) ProtoMessage() {}
-
-func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Flake.ProtoReflect.Descriptor instead.
-func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *Flake) GetFrom() isFlake_From {
-	if x != nil {
-		return x.From
-	}
-	return nil
-}
-
-func (x *Flake) GetRef() string {
-	if x != nil {
-		if x, ok := x.From.(*Flake_Ref); ok {
-			return x.Ref
-		}
-	}
-	return ""
-}
-
-func (x *Flake) GetPacked() *Artifact {
-	if x != nil {
-		if x, ok := x.From.(*Flake_Packed); ok {
-			return x.Packed
-		}
-	}
-	return nil
-}
-
-func (x *Flake) GetClosure() *Artifact {
-	if x != nil {
-		if x, ok := x.From.(*Flake_Closure); ok {
-			return x.Closure
-		}
-	}
-	return nil
-}
-
-func (x *Flake) GetAttribute() string {
-	if x != nil {
-		return x.Attribute
-	}
-	return ""
-}
-
-func (x *Flake) GetStorePath() string {
-	if x != nil {
-		return x.StorePath
-	}
-	return ""
-}
-
-func (x *Flake) GetConfig() *MicrovmConfig {
-	if x != nil {
-		return x.Config
-	}
-	return nil
-}
-
-type isFlake_From interface {
-	isFlake_From()
-}
-
-type Flake_Ref struct {
-	// A flake reference that every host can reach, such as github:me/infra.
-	Ref string `protobuf:"bytes,1,opt,name=ref,proto3,oneof"`
-}
-
-type Flake_Packed struct {
-	// A directory with a flake.nix, packed (tar); at most 64 MiB.
-	Packed *Artifact `protobuf:"bytes,2,opt,name=packed,proto3,oneof"`
-}
-
-type Flake_Closure struct {
-	// The runner at store_path with all dependencies: the output of nix-store --export,
-	// compressed with zstd. Hosts evaluate and build nothing.
-	Closure *Artifact `protobuf:"bytes,4,opt,name=closure,proto3,oneof"`
-}
-
-func (*Flake_Ref) isFlake_From() {}
-
-func (*Flake_Packed) isFlake_From() {}
-
-func (*Flake_Closure) isFlake_From() {}
-
-// MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by.
-type MicrovmConfig struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
-	Vcpus      uint32                 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// The most that the guest can have, with microvm.hotplugMem.
-	MemoryMib uint64 `protobuf:"varint,3,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
-	// The size of the volumes that are created in the VM's directory.
-	DiskMib uint64 `protobuf:"varint,4,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
-	// Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them.
-	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
-	// Names of tap and macvtap interfaces. One VM of a host has a name.
-	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
-	// Addresses of PCI devices. The host must offer them (serve --device).
-	PciDevices []string `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
-	// The guest has no writable volume or share and no device of the host, so it can't change data there.
-	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
-	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
-	HostVolumes []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
-	// microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
-	HasInterfaces bool `protobuf:"varint,10,opt,name=has_interfaces,json=hasInterfaces,proto3" json:"has_interfaces,omitempty"`
-	// Interfaces that the host must have: the links of macvtap interfaces, and bridges.
-	HostLinks []string `protobuf:"bytes,11,rep,name=host_links,json=hostLinks,proto3" json:"host_links,omitempty"`
-	// An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
-	NeedsBridgeHelper bool `protobuf:"varint,12,opt,name=needs_bridge_helper,json=needsBridgeHelper,proto3" json:"needs_bridge_helper,omitempty"`
-	// The writable raw volumes that the runner creates in the VM's directory. They can have copies.
-	Volumes []*MicrovmVolume `protobuf:"bytes,13,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies.
-	OtherStorage  []string `protobuf:"bytes,14,rep,name=other_storage,json=otherStorage,proto3" json:"other_storage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MicrovmConfig) Reset() {
-	*x = MicrovmConfig{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MicrovmConfig) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MicrovmConfig) ProtoMessage() {}
-
-func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
-func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *MicrovmConfig) GetHypervisor() Hypervisor {
-	if x != nil {
-		return x.Hypervisor
-	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
-}
-
-func (x *MicrovmConfig) GetVcpus() uint32 {
-	if x != nil {
-		return x.Vcpus
-	}
-	return 0
-}
-
-func (x *MicrovmConfig) GetMemoryMib() uint64 {
-	if x != nil {
-		return x.MemoryMib
-	}
-	return 0
-}
-
-func (x *MicrovmConfig) GetDiskMib() uint64 {
-	if x != nil {
-		return x.DiskMib
-	}
-	return 0
-}
-
-func (x *MicrovmConfig) GetHostPaths() []string {
-	if x != nil {
-		return x.HostPaths
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetHostInterfaces() []string {
-	if x != nil {
-		return x.HostInterfaces
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetPciDevices() []string {
-	if x != nil {
-		return x.PciDevices
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetStateless() bool {
-	if x != nil {
-		return x.Stateless
-	}
-	return false
-}
-
-func (x *MicrovmConfig) GetPorts() []*PortForward {
-	if x != nil {
-		return x.Ports
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetHostVolumes() []string {
-	if x != nil {
-		return x.HostVolumes
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetHasInterfaces() bool {
-	if x != nil {
-		return x.HasInterfaces
-	}
-	return false
-}
-
-func (x *MicrovmConfig) GetHostLinks() []string {
-	if x != nil {
-		return x.HostLinks
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetNeedsBridgeHelper() bool {
-	if x != nil {
-		return x.NeedsBridgeHelper
-	}
-	return false
-}
-
-func (x *MicrovmConfig) GetVolumes() []*MicrovmVolume {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetOtherStorage() []string {
-	if x != nil {
-		return x.OtherStorage
-	}
-	return nil
-}
-
-// MicrovmVolume is an element of microvm.volumes.
-type MicrovmVolume struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of its file.
-	Image         string `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
-	SizeMib       uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MicrovmVolume) Reset() {
-	*x = MicrovmVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MicrovmVolume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MicrovmVolume) ProtoMessage() {}
-
-func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
-func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *MicrovmVolume) GetImage() string {
-	if x != nil {
-		return x.Image
-	}
-	return ""
-}
-
-func (x *MicrovmVolume) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-// VMSpec is the desired configuration of a VM.
-type VMSpec struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// For nixos, unspecified means CLOUD_HYPERVISOR.
-	Hypervisor Hypervisor `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
-	// 1 to 256; 0 means 1.
-	Vcpus uint32 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// MiB, 32 to 16777216; 0 means 512. With container: the part of the program.
-	MemoryMib uint64 `protobuf:"varint,3,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
-	// Types that are valid to be assigned to Source:
-	//
-	//	*VMSpec_Image
-	//	*VMSpec_Process
-	//	*VMSpec_Nixos
-	//	*VMSpec_Flake
-	//	*VMSpec_Container
-	Source     isVMSpec_Source `protobuf_oneof:"source"`
-	Restart    RestartPolicy   `protobuf:"varint,6,opt,name=restart,proto3,enum=blixard.log.v1.RestartPolicy" json:"restart,omitempty"`
-	OnHostLoss OnHostLoss      `protobuf:"varint,7,opt,name=on_host_loss,json=onHostLoss,proto3,enum=blixard.log.v1.OnHostLoss" json:"on_host_loss,omitempty"`
-	// Keys and values of at most 63 characters [A-Za-z0-9._/-]; at most 64 of them.
-	Labels map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Labels that a host must have.
-	Require map[string]string `protobuf:"bytes,9,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Short lease of this VM in milliseconds, 1000 to 3600000; 0 means the cluster's.
-	LeaseMs uint32 `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// Grace between the power button and the kill in milliseconds, at most 600000; 0 means 20000, or 150000 for NixOS.
-	StopGraceMs uint32 `protobuf:"varint,11,opt,name=stop_grace_ms,json=stopGraceMs,proto3" json:"stop_grace_ms,omitempty"`
-	// -1000 to 1000; higher is placed first after a loss.
-	Priority int32    `protobuf:"varint,12,opt,name=priority,proto3" json:"priority,omitempty"`
-	OnUpdate OnUpdate `protobuf:"varint,15,opt,name=on_update,json=onUpdate,proto3,enum=blixard.log.v1.OnUpdate" json:"on_update,omitempty"`
-	// For nixos and flake: the number of additional hosts that hold the runner ready, so that a move
-	// needs no copy. At most 16.
-	Prebuild uint32 `protobuf:"varint,16,opt,name=prebuild,proto3" json:"prebuild,omitempty"`
-	// Unset: the VM is healthy while its hypervisor runs.
-	Health *Health `protobuf:"bytes,60,opt,name=health,proto3" json:"health,omitempty"`
-	// At most 8. Empty in a request: see vmspec.CompleteInterfaces.
-	Networks []*Interface `protobuf:"bytes,80,rep,name=networks,proto3" json:"networks,omitempty"`
-	// PCI devices of the host, for exclusive use. Only for image; at most 8 kinds.
-	Devices []*DeviceRequest `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
-	// Only for image; at most 16, including the VM's own disks. A VM with volumes is placed on their
-	// host, and waits for that host when it is lost.
-	Volumes []*VolumeMount `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Only for image under QEMU.
-	Machine  Machine     `protobuf:"varint,170,opt,name=machine,proto3,enum=blixard.log.v1.Machine" json:"machine,omitempty"`
-	Template TemplateUse `protobuf:"varint,180,opt,name=template,proto3,enum=blixard.log.v1.TemplateUse" json:"template,omitempty"`
-	// Host directories, at most 8. The guest mounts each by its tag (mount -t virtiofs TAG DIR), so
-	// mount_point is empty. Only for image; nixos uses Nixos.shares.
-	Shares []*Share `protobuf:"bytes,190,rep,name=shares,proto3" json:"shares,omitempty"`
-	// The VM is deleted when it has run, and does not start again by itself.
-	DeleteAfterEnd bool `protobuf:"varint,260,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
-	// The number of hosts that keep each writable disk and volume, 1 to 3. In a new VM, 0 means the
-	// cluster's default if the VM can have copies. In an update, 0 keeps the number.
-	Copies uint32 `protobuf:"varint,380,opt,name=copies,proto3" json:"copies,omitempty"`
-	// With RESTART_POLICY_ON_FAILURE: how often one host restarts a requested run after a failure. 0: no limit.
-	MaxRestarts uint32 `protobuf:"varint,410,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
-	// The weight of each vCPU on a busy host, 2 to 262144; 0 means 1024.
-	CpuShares uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
-	// At most 32. The host passes the values to the guest's agent at each start.
-	Secrets []*SecretMount `protobuf:"bytes,690,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// NAME or PROJECT/NAME. The VMs with the same value are the replicas of one service.
-	Service       string `protobuf:"bytes,710,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMSpec) Reset() {
-	*x = VMSpec{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMSpec) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMSpec) ProtoMessage() {}
-
-func (x *VMSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMSpec.ProtoReflect.Descriptor instead.
-func (*VMSpec) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *VMSpec) GetHypervisor() Hypervisor {
-	if x != nil {
-		return x.Hypervisor
-	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
-}
-
-func (x *VMSpec) GetVcpus() uint32 {
-	if x != nil {
-		return x.Vcpus
-	}
-	return 0
-}
-
-func (x *VMSpec) GetMemoryMib() uint64 {
-	if x != nil {
-		return x.MemoryMib
-	}
-	return 0
-}
-
-func (x *VMSpec) GetSource() isVMSpec_Source {
-	if x != nil {
-		return x.Source
-	}
-	return nil
-}
-
-func (x *VMSpec) GetImage() *Image {
-	if x != nil {
-		if x, ok := x.Source.(*VMSpec_Image); ok {
-			return x.Image
-		}
-	}
-	return nil
-}
-
-func (x *VMSpec) GetProcess() *Process {
-	if x != nil {
-		if x, ok := x.Source.(*VMSpec_Process); ok {
-			return x.Process
-		}
-	}
-	return nil
-}
-
-func (x *VMSpec) GetNixos() *Nixos {
-	if x != nil {
-		if x, ok := x.Source.(*VMSpec_Nixos); ok {
-			return x.Nixos
-		}
-	}
-	return nil
-}
-
-func (x *VMSpec) GetFlake() *Flake {
-	if x != nil {
-		if x, ok := x.Source.(*VMSpec_Flake); ok {
-			return x.Flake
-		}
-	}
-	return nil
-}
-
-func (x *VMSpec) GetContainer() *ContainerImage {
-	if x != nil {
-		if x, ok := x.Source.(*VMSpec_Container); ok {
-			return x.Container
-		}
-	}
-	return nil
-}
-
-func (x *VMSpec) GetRestart() RestartPolicy {
-	if x != nil {
-		return x.Restart
-	}
-	return RestartPolicy_RESTART_POLICY_UNSPECIFIED
-}
-
-func (x *VMSpec) GetOnHostLoss() OnHostLoss {
-	if x != nil {
-		return x.OnHostLoss
-	}
-	return OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
-}
-
-func (x *VMSpec) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *VMSpec) GetRequire() map[string]string {
-	if x != nil {
-		return x.Require
-	}
-	return nil
-}
-
-func (x *VMSpec) GetLeaseMs() uint32 {
-	if x != nil {
-		return x.LeaseMs
-	}
-	return 0
-}
-
-func (x *VMSpec) GetStopGraceMs() uint32 {
-	if x != nil {
-		return x.StopGraceMs
-	}
-	return 0
-}
-
-func (x *VMSpec) GetPriority() int32 {
-	if x != nil {
-		return x.Priority
-	}
-	return 0
-}
-
-func (x *VMSpec) GetOnUpdate() OnUpdate {
-	if x != nil {
-		return x.OnUpdate
-	}
-	return OnUpdate_ON_UPDATE_UNSPECIFIED
-}
-
-func (x *VMSpec) GetPrebuild() uint32 {
-	if x != nil {
-		return x.Prebuild
-	}
-	return 0
-}
-
-func (x *VMSpec) GetHealth() *Health {
-	if x != nil {
-		return x.Health
-	}
-	return nil
-}
-
-func (x *VMSpec) GetNetworks() []*Interface {
-	if x != nil {
-		return x.Networks
-	}
-	return nil
-}
-
-func (x *VMSpec) GetDevices() []*DeviceRequest {
-	if x != nil {
-		return x.Devices
-	}
-	return nil
-}
-
-func (x *VMSpec) GetVolumes() []*VolumeMount {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *VMSpec) GetMachine() Machine {
-	if x != nil {
-		return x.Machine
-	}
-	return Machine_MACHINE_UNSPECIFIED
-}
-
-func (x *VMSpec) GetTemplate() TemplateUse {
-	if x != nil {
-		return x.Template
-	}
-	return TemplateUse_TEMPLATE_USE_UNSPECIFIED
-}
-
-func (x *VMSpec) GetShares() []*Share {
-	if x != nil {
-		return x.Shares
-	}
-	return nil
-}
-
-func (x *VMSpec) GetDeleteAfterEnd() bool {
-	if x != nil {
-		return x.DeleteAfterEnd
-	}
-	return false
-}
-
-func (x *VMSpec) GetCopies() uint32 {
-	if x != nil {
-		return x.Copies
-	}
-	return 0
-}
-
-func (x *VMSpec) GetMaxRestarts() uint32 {
-	if x != nil {
-		return x.MaxRestarts
-	}
-	return 0
-}
-
-func (x *VMSpec) GetCpuShares() uint32 {
-	if x != nil {
-		return x.CpuShares
-	}
-	return 0
-}
-
-func (x *VMSpec) GetSecrets() []*SecretMount {
-	if x != nil {
-		return x.Secrets
-	}
-	return nil
-}
-
-func (x *VMSpec) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type isVMSpec_Source interface {
-	isVMSpec_Source()
-}
-
-type VMSpec_Image struct {
-	Image *Image `protobuf:"bytes,4,opt,name=image,proto3,oneof"`
-}
-
-type VMSpec_Process struct {
-	Process *Process `protobuf:"bytes,5,opt,name=process,proto3,oneof"`
-}
-
-type VMSpec_Nixos struct {
-	Nixos *Nixos `protobuf:"bytes,13,opt,name=nixos,proto3,oneof"`
-}
-
-type VMSpec_Flake struct {
-	Flake *Flake `protobuf:"bytes,14,opt,name=flake,proto3,oneof"`
-}
-
-type VMSpec_Container struct {
-	// Only in requests and VM.written_spec.
-	Container *ContainerImage `protobuf:"bytes,250,opt,name=container,proto3,oneof"`
-}
-
-func (*VMSpec_Image) isVMSpec_Source() {}
-
-func (*VMSpec_Process) isVMSpec_Source() {}
-
-func (*VMSpec_Nixos) isVMSpec_Source() {}
-
-func (*VMSpec_Flake) isVMSpec_Source() {}
-
-func (*VMSpec_Container) isVMSpec_Source() {}
-
-// SecretMount gives a guest a secret, as a file or as a variable. The public API describes the fields.
-type SecretMount struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Secret        string                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Variable      string                 `protobuf:"bytes,3,opt,name=variable,proto3" json:"variable,omitempty"`
-	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
-	Mode          string                 `protobuf:"bytes,6,opt,name=mode,proto3" json:"mode,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SecretMount) Reset() {
-	*x = SecretMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SecretMount) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SecretMount) ProtoMessage() {}
-
-func (x *SecretMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SecretMount.ProtoReflect.Descriptor instead.
-func (*SecretMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *SecretMount) GetSecret() string {
-	if x != nil {
-		return x.Secret
-	}
-	return ""
-}
-
-func (x *SecretMount) GetPath() string {
-	if x != nil {
-		return x.Path
-	}
-	return ""
-}
-
-func (x *SecretMount) GetVariable() string {
-	if x != nil {
-		return x.Variable
-	}
-	return ""
-}
-
-func (x *SecretMount) GetUid() uint32 {
-	if x != nil {
-		return x.Uid
-	}
-	return 0
-}
-
-func (x *SecretMount) GetGid() uint32 {
-	if x != nil {
-		return x.Gid
-	}
-	return 0
-}
-
-func (x *SecretMount) GetMode() string {
-	if x != nil {
-		return x.Mode
-	}
-	return ""
-}
-
-// DeviceRequest asks for devices of one kind, whichever of them are free.
-type DeviceRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// As the host calls it (serve --device); 1 to 63 characters [a-z0-9-].
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// 1 to 16; 0 means 1.
-	Count         uint32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeviceRequest) Reset() {
-	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeviceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeviceRequest) ProtoMessage() {}
-
-func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
-func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *DeviceRequest) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *DeviceRequest) GetCount() uint32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
 }
 
 // Device is a PCI device of a host.
@@ -3335,7 +562,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +574,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +587,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Device) GetAddress() string {
@@ -3375,106 +602,6 @@ func (x *Device) GetKind() string {
 		return x.Kind
 	}
 	return ""
-}
-
-// VolumeMount attaches a volume of the cluster as a disk. A volume has either one writer or several
-// readers.
-type VolumeMount struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The volume's name.
-	Volume   string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	ReadOnly bool   `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// See Disk.name. Empty: the volume's name, which must then fit the same limit.
-	Disk  string     `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
-	Limit *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Absolute path in the guest, unique in the VM. Only with a program in the image.
-	MountPoint string `protobuf:"bytes,250,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	// The volume holds the VM's own disk with the name disk, so that the disk can have copies. The guest
-	// sees it in the place of that disk. Only in VM.spec.
-	Own bool `protobuf:"varint,380,opt,name=own,proto3" json:"own,omitempty"`
-	// An empty volume does not get the files of the image. Only with mount_point.
-	NoCopy        bool `protobuf:"varint,420,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeMount) Reset() {
-	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeMount) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeMount) ProtoMessage() {}
-
-func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
-func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *VolumeMount) GetVolume() string {
-	if x != nil {
-		return x.Volume
-	}
-	return ""
-}
-
-func (x *VolumeMount) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-func (x *VolumeMount) GetDisk() string {
-	if x != nil {
-		return x.Disk
-	}
-	return ""
-}
-
-func (x *VolumeMount) GetLimit() *DiskLimit {
-	if x != nil {
-		return x.Limit
-	}
-	return nil
-}
-
-func (x *VolumeMount) GetMountPoint() string {
-	if x != nil {
-		return x.MountPoint
-	}
-	return ""
-}
-
-func (x *VolumeMount) GetOwn() bool {
-	if x != nil {
-		return x.Own
-	}
-	return false
-}
-
-func (x *VolumeMount) GetNoCopy() bool {
-	if x != nil {
-		return x.NoCopy
-	}
-	return false
 }
 
 // VolumeHold reserves a volume for a VM. The volume is in the VM's spec, or in an earlier spec that
@@ -3494,7 +621,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +633,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +646,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -3557,440 +684,6 @@ func (x *VolumeHold) GetAddedAfterGeneration() uint32 {
 	return 0
 }
 
-// Health defines how the host checks a VM. An unhealthy VM counts as a failure for the restart
-// policy; RESTART_POLICY_NEVER and a CommandProbe only report it. A probe is ignored if it could not
-// run, or if the host stalled meanwhile.
-type Health struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Probe:
-	//
-	//	*Health_Process
-	//	*Health_Agent
-	//	*Health_Tcp
-	//	*Health_Http
-	//	*Health_Command
-	Probe isHealth_Probe `protobuf_oneof:"probe"`
-	// Failures during this time after the start are ignored, until the VM is first healthy. At most
-	// 3600000; 0 means 30000.
-	StartPeriodMs uint32 `protobuf:"varint,10,opt,name=start_period_ms,json=startPeriodMs,proto3" json:"start_period_ms,omitempty"`
-	// 1000 to 3600000; 0 means 10000.
-	IntervalMs uint32 `protobuf:"varint,11,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
-	// 100 to 60000, and at most interval_ms; 0 means 5000, or the interval.
-	TimeoutMs uint32 `protobuf:"varint,12,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// Consecutive successes that make the VM healthy, 1 to 100; 0 means 1.
-	HealthyThreshold uint32 `protobuf:"varint,13,opt,name=healthy_threshold,json=healthyThreshold,proto3" json:"healthy_threshold,omitempty"`
-	// Consecutive failures that make the VM unhealthy, 1 to 100; 0 means 3.
-	UnhealthyThreshold uint32 `protobuf:"varint,14,opt,name=unhealthy_threshold,json=unhealthyThreshold,proto3" json:"unhealthy_threshold,omitempty"`
-	// Only with command: the interval during the start period, until the first success; 0 means 5000.
-	StartIntervalMs uint32 `protobuf:"varint,501,opt,name=start_interval_ms,json=startIntervalMs,proto3" json:"start_interval_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *Health) Reset() {
-	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Health) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Health) ProtoMessage() {}
-
-func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Health.ProtoReflect.Descriptor instead.
-func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *Health) GetProbe() isHealth_Probe {
-	if x != nil {
-		return x.Probe
-	}
-	return nil
-}
-
-func (x *Health) GetProcess() *ProcessProbe {
-	if x != nil {
-		if x, ok := x.Probe.(*Health_Process); ok {
-			return x.Process
-		}
-	}
-	return nil
-}
-
-func (x *Health) GetAgent() *AgentProbe {
-	if x != nil {
-		if x, ok := x.Probe.(*Health_Agent); ok {
-			return x.Agent
-		}
-	}
-	return nil
-}
-
-func (x *Health) GetTcp() *TCPProbe {
-	if x != nil {
-		if x, ok := x.Probe.(*Health_Tcp); ok {
-			return x.Tcp
-		}
-	}
-	return nil
-}
-
-func (x *Health) GetHttp() *HTTPProbe {
-	if x != nil {
-		if x, ok := x.Probe.(*Health_Http); ok {
-			return x.Http
-		}
-	}
-	return nil
-}
-
-func (x *Health) GetCommand() *CommandProbe {
-	if x != nil {
-		if x, ok := x.Probe.(*Health_Command); ok {
-			return x.Command
-		}
-	}
-	return nil
-}
-
-func (x *Health) GetStartPeriodMs() uint32 {
-	if x != nil {
-		return x.StartPeriodMs
-	}
-	return 0
-}
-
-func (x *Health) GetIntervalMs() uint32 {
-	if x != nil {
-		return x.IntervalMs
-	}
-	return 0
-}
-
-func (x *Health) GetTimeoutMs() uint32 {
-	if x != nil {
-		return x.TimeoutMs
-	}
-	return 0
-}
-
-func (x *Health) GetHealthyThreshold() uint32 {
-	if x != nil {
-		return x.HealthyThreshold
-	}
-	return 0
-}
-
-func (x *Health) GetUnhealthyThreshold() uint32 {
-	if x != nil {
-		return x.UnhealthyThreshold
-	}
-	return 0
-}
-
-func (x *Health) GetStartIntervalMs() uint32 {
-	if x != nil {
-		return x.StartIntervalMs
-	}
-	return 0
-}
-
-type isHealth_Probe interface {
-	isHealth_Probe()
-}
-
-type Health_Process struct {
-	// The VM is healthy while its hypervisor runs.
-	Process *ProcessProbe `protobuf:"bytes,1,opt,name=process,proto3,oneof"`
-}
-
-type Health_Agent struct {
-	Agent *AgentProbe `protobuf:"bytes,2,opt,name=agent,proto3,oneof"`
-}
-
-type Health_Tcp struct {
-	Tcp *TCPProbe `protobuf:"bytes,3,opt,name=tcp,proto3,oneof"`
-}
-
-type Health_Http struct {
-	Http *HTTPProbe `protobuf:"bytes,4,opt,name=http,proto3,oneof"`
-}
-
-type Health_Command struct {
-	Command *CommandProbe `protobuf:"bytes,500,opt,name=command,proto3,oneof"`
-}
-
-func (*Health_Process) isHealth_Probe() {}
-
-func (*Health_Agent) isHealth_Probe() {}
-
-func (*Health_Tcp) isHealth_Probe() {}
-
-func (*Health_Http) isHealth_Probe() {}
-
-func (*Health_Command) isHealth_Probe() {}
-
-type ProcessProbe struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProcessProbe) Reset() {
-	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProcessProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProcessProbe) ProtoMessage() {}
-
-func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
-func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
-}
-
-// AgentProbe asks the agent in the guest. Only under QEMU.
-type AgentProbe struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AgentProbe) Reset() {
-	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AgentProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AgentProbe) ProtoMessage() {}
-
-func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
-func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
-}
-
-// CommandProbe runs a command in the guest. The public API describes its limits and defaults, which are Docker's.
-type CommandProbe struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Argv          []string               `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandProbe) Reset() {
-	*x = CommandProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CommandProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CommandProbe) ProtoMessage() {}
-
-func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
-func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *CommandProbe) GetArgv() []string {
-	if x != nil {
-		return x.Argv
-	}
-	return nil
-}
-
-// TCPProbe opens a connection, from the VM's host.
-type TCPProbe struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// An IP address that the host can reach. Empty: 127.0.0.1 for a process, and otherwise
-	// the VM's first address.
-	Host          string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	Port          uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TCPProbe) Reset() {
-	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TCPProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TCPProbe) ProtoMessage() {}
-
-func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
-func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *TCPProbe) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *TCPProbe) GetPort() uint32 {
-	if x != nil {
-		return x.Port
-	}
-	return 0
-}
-
-// HTTPProbe makes a GET request, from the VM's host.
-type HTTPProbe struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See TCPProbe.
-	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	// With its leading slash; empty means /.
-	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
-	// The status that is expected; 0: any from 200 to 399.
-	Status        uint32 `protobuf:"varint,4,opt,name=status,proto3" json:"status,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HTTPProbe) Reset() {
-	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HTTPProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HTTPProbe) ProtoMessage() {}
-
-func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
-func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *HTTPProbe) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *HTTPProbe) GetPort() uint32 {
-	if x != nil {
-		return x.Port
-	}
-	return 0
-}
-
-func (x *HTTPProbe) GetPath() string {
-	if x != nil {
-		return x.Path
-	}
-	return ""
-}
-
-func (x *HTTPProbe) GetStatus() uint32 {
-	if x != nil {
-		return x.Status
-	}
-	return 0
-}
-
 // BootReport is what a running guest has reported about its current boot. A guest can report anything.
 type BootReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4003,7 +696,7 @@ type BootReport struct {
 
 func (x *BootReport) Reset() {
 	*x = BootReport{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +708,7 @@ func (x *BootReport) String() string {
 func (*BootReport) ProtoMessage() {}
 
 func (x *BootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +721,7 @@ func (x *BootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
 func (*BootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *BootReport) GetState() BootState {
@@ -4045,304 +738,13 @@ func (x *BootReport) GetFailedUnits() []string {
 	return nil
 }
 
-// Interface connects a VM to a network of the cluster. A NixOS VM may also have those of Nixos.networks.
-type Interface struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: default. A single interface with the name none stands for no interface; VM.spec then has none.
-	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
-	// An address of the network; empty: the lowest free one. A VM keeps its address until it
-	// is completely removed.
-	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// As 02:00:00:00:00:01, unique in the cluster; empty: one is derived.
-	Mac string `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
-	// The published ports, at most 32 ranges. With a routed network, each host forwards them to the
-	// guest, and a change takes effect at once.
-	Ports []*PortForward `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The limits for receiving and sending; unset: no limit.
-	Receive *Bandwidth `protobuf:"bytes,150,opt,name=receive,proto3" json:"receive,omitempty"`
-	Send    *Bandwidth `protobuf:"bytes,151,opt,name=send,proto3" json:"send,omitempty"`
-	// More names of the VM in that network, at most 16. Several VMs may share one.
-	Aliases       []string `protobuf:"bytes,6,rep,name=aliases,proto3" json:"aliases,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Interface) Reset() {
-	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Interface) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Interface) ProtoMessage() {}
-
-func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Interface.ProtoReflect.Descriptor instead.
-func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
-}
-
-func (x *Interface) GetNetwork() string {
-	if x != nil {
-		return x.Network
-	}
-	return ""
-}
-
-func (x *Interface) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *Interface) GetMac() string {
-	if x != nil {
-		return x.Mac
-	}
-	return ""
-}
-
-func (x *Interface) GetPorts() []*PortForward {
-	if x != nil {
-		return x.Ports
-	}
-	return nil
-}
-
-func (x *Interface) GetReceive() *Bandwidth {
-	if x != nil {
-		return x.Receive
-	}
-	return nil
-}
-
-func (x *Interface) GetSend() *Bandwidth {
-	if x != nil {
-		return x.Send
-	}
-	return nil
-}
-
-func (x *Interface) GetAliases() []string {
-	if x != nil {
-		return x.Aliases
-	}
-	return nil
-}
-
-// Bandwidth bounds one direction of an interface.
-type Bandwidth struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 8192 to 1099511627776.
-	BytesPerSecond uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
-	// The burst after an idle time: 65536 to 1073741824, and at most one minute of traffic. 0 means
-	// 50 ms of traffic, and at least 65536.
-	BurstBytes    uint64 `protobuf:"varint,2,opt,name=burst_bytes,json=burstBytes,proto3" json:"burst_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Bandwidth) Reset() {
-	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Bandwidth) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Bandwidth) ProtoMessage() {}
-
-func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
-func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
-}
-
-func (x *Bandwidth) GetBytesPerSecond() uint64 {
-	if x != nil {
-		return x.BytesPerSecond
-	}
-	return 0
-}
-
-func (x *Bandwidth) GetBurstBytes() uint64 {
-	if x != nil {
-		return x.BurstBytes
-	}
-	return 0
-}
-
-// DiskLimit limits the sum of reads and writes of a disk; 0: no limit.
-type DiskLimit struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// At least 65536.
-	BytesPerSecond uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
-	OpsPerSecond   uint64 `protobuf:"varint,2,opt,name=ops_per_second,json=opsPerSecond,proto3" json:"ops_per_second,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *DiskLimit) Reset() {
-	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskLimit) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskLimit) ProtoMessage() {}
-
-func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
-func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *DiskLimit) GetBytesPerSecond() uint64 {
-	if x != nil {
-		return x.BytesPerSecond
-	}
-	return 0
-}
-
-func (x *DiskLimit) GetOpsPerSecond() uint64 {
-	if x != nil {
-		return x.OpsPerSecond
-	}
-	return 0
-}
-
-// PortForward forwards a host port to a guest port. Only one VM can use the port.
-type PortForward struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// An IPv4 or IPv6 address of a host, or a floating one. 0.0.0.0 and :: stand for all addresses
-	// of one family. Empty: all addresses.
-	Address   string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	HostPort  uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
-	GuestPort uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
-	Protocol  Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
-	// The number of consecutive ports, from host_port and guest_port on; 0 means 1.
-	Count         uint32 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PortForward) Reset() {
-	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PortForward) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PortForward) ProtoMessage() {}
-
-func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
-func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
-}
-
-func (x *PortForward) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *PortForward) GetHostPort() uint32 {
-	if x != nil {
-		return x.HostPort
-	}
-	return 0
-}
-
-func (x *PortForward) GetGuestPort() uint32 {
-	if x != nil {
-		return x.GuestPort
-	}
-	return 0
-}
-
-func (x *PortForward) GetProtocol() Protocol {
-	if x != nil {
-		return x.Protocol
-	}
-	return Protocol_PROTOCOL_UNSPECIFIED
-}
-
-func (x *PortForward) GetCount() uint32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
 // PortConflict is a published port that a host does not offer, because a program there uses it.
 type PortConflict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The VM that has published the port.
-	VmUid    string   `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
-	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	Protocol Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	VmUid    string      `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Port     uint32      `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Protocol v1.Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
 	// For people, as "nginx (pid 812)"; at most 100 bytes.
 	Program string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
 	// The name of the host. Only in VM.port_conflicts.
@@ -4353,7 +755,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +767,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +780,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -4395,11 +797,11 @@ func (x *PortConflict) GetPort() uint32 {
 	return 0
 }
 
-func (x *PortConflict) GetProtocol() Protocol {
+func (x *PortConflict) GetProtocol() v1.Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return Protocol_PROTOCOL_UNSPECIFIED
+	return v1.Protocol(0)
 }
 
 func (x *PortConflict) GetProgram() string {
@@ -4420,14 +822,14 @@ func (x *PortConflict) GetNode() string {
 type HostPort struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Port          uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
-	Protocol      Protocol               `protobuf:"varint,2,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	Protocol      v1.Protocol            `protobuf:"varint,2,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +841,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +854,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -4462,11 +864,11 @@ func (x *HostPort) GetPort() uint32 {
 	return 0
 }
 
-func (x *HostPort) GetProtocol() Protocol {
+func (x *HostPort) GetProtocol() v1.Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return Protocol_PROTOCOL_UNSPECIFIED
+	return v1.Protocol(0)
 }
 
 // Attachment holds the addresses of an interface until its VM is completely removed.
@@ -4489,7 +891,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4501,7 +903,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4514,7 +916,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -4584,14 +986,14 @@ type Pins struct {
 	// blixard-modules; empty: those of the daemon that builds.
 	Modules string `protobuf:"bytes,4,opt,name=modules,proto3" json:"modules,omitempty"`
 	// A flake.lock with just these inputs; unset: the first build locks them.
-	Lock          *Artifact `protobuf:"bytes,5,opt,name=lock,proto3" json:"lock,omitempty"`
+	Lock          *v1.ImageRef `protobuf:"bytes,5,opt,name=lock,proto3" json:"lock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +1005,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +1018,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -4647,7 +1049,7 @@ func (x *Pins) GetModules() string {
 	return ""
 }
 
-func (x *Pins) GetLock() *Artifact {
+func (x *Pins) GetLock() *v1.ImageRef {
 	if x != nil {
 		return x.Lock
 	}
@@ -4662,7 +1064,7 @@ type Runner struct {
 	// The size of the runner and all its dependencies.
 	ClosureBytes uint64 `protobuf:"varint,2,opt,name=closure_bytes,json=closureBytes,proto3" json:"closure_bytes,omitempty"`
 	// The hypervisor that the runner declares.
-	Hypervisor Hypervisor `protobuf:"varint,3,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Hypervisor v1.Hypervisor `protobuf:"varint,3,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The flake.lock of the build, when the spec and the pins left something open.
 	Locked string `protobuf:"bytes,4,opt,name=locked,proto3" json:"locked,omitempty"`
 	// The ids of hosts that have the runner. This is a hint: a host may have lost it.
@@ -4681,7 +1083,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4693,7 +1095,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4706,7 +1108,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4723,11 +1125,11 @@ func (x *Runner) GetClosureBytes() uint64 {
 	return 0
 }
 
-func (x *Runner) GetHypervisor() Hypervisor {
+func (x *Runner) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *Runner) GetLocked() string {
@@ -4776,19 +1178,19 @@ func (x *Runner) GetNeedsKvm() bool {
 type Generation struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	SpecGeneration uint32                 `protobuf:"varint,1,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	Spec           *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Spec           *v1.VMSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	Pins           *Pins                  `protobuf:"bytes,3,opt,name=pins,proto3" json:"pins,omitempty"`
 	Runner         *Runner                `protobuf:"bytes,4,opt,name=runner,proto3" json:"runner,omitempty"`
 	CreateTime     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// See VM.
-	WrittenSpec   *VMSpec `protobuf:"bytes,230,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
+	WrittenSpec   *v1.VMSpec `protobuf:"bytes,230,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +1202,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +1215,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4823,7 +1225,7 @@ func (x *Generation) GetSpecGeneration() uint32 {
 	return 0
 }
 
-func (x *Generation) GetSpec() *VMSpec {
+func (x *Generation) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -4851,7 +1253,7 @@ func (x *Generation) GetCreateTime() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Generation) GetWrittenSpec() *VMSpec {
+func (x *Generation) GetWrittenSpec() *v1.VMSpec {
 	if x != nil {
 		return x.WrittenSpec
 	}
@@ -4878,7 +1280,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +1292,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +1305,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4961,7 +1363,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4973,7 +1375,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4986,7 +1388,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -5016,7 +1418,7 @@ type Placement struct {
 	// The desired lease class. The host must acknowledge a tighter class before lease changes.
 	TargetLease LeaseClass `protobuf:"varint,5,opt,name=target_lease,json=targetLease,proto3,enum=blixard.log.v1.LeaseClass" json:"target_lease,omitempty"`
 	// Hypervisor chosen for it.
-	Hypervisor Hypervisor `protobuf:"varint,6,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Hypervisor v1.Hypervisor `protobuf:"varint,6,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// Resources accounted to it on that host.
 	Vcpus     uint32 `protobuf:"varint,7,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
 	MemoryMib uint64 `protobuf:"varint,8,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
@@ -5054,7 +1456,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5066,7 +1468,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5079,7 +1481,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -5117,11 +1519,11 @@ func (x *Placement) GetTargetLease() LeaseClass {
 	return LeaseClass_LEASE_CLASS_UNSPECIFIED
 }
 
-func (x *Placement) GetHypervisor() Hypervisor {
+func (x *Placement) GetHypervisor() v1.Hypervisor {
 	if x != nil {
 		return x.Hypervisor
 	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
+	return v1.Hypervisor(0)
 }
 
 func (x *Placement) GetVcpus() uint32 {
@@ -5283,7 +1685,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +1697,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +1710,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -5476,7 +1878,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +1890,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +1903,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -5545,8 +1947,9 @@ type VM struct {
 	// See vmspec.ValidateName.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
-	Uid  string  `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	Spec *VMSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// With all defaults, with boot in place of image, and with the mounts of vmspec.WithOwnMounts.
+	Spec *v1.VMSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	// False once its user stopped it.
 	Run bool `protobuf:"varint,4,opt,name=run,proto3" json:"run,omitempty"`
 	// Raised by each Restart; an instance of a lower one is stopped and started.
@@ -5579,8 +1982,8 @@ type VM struct {
 	PauseRevision uint64 `protobuf:"varint,20,opt,name=pause_revision,json=pauseRevision,proto3" json:"pause_revision,omitempty"`
 	// The session that paused it, and that resumes it when it ends; 0: its user paused it.
 	PauseSession uint64 `protobuf:"varint,21,opt,name=pause_session,json=pauseSession,proto3" json:"pause_session,omitempty"`
-	// One for each entry of spec.networks, in that order. Attachments of earlier specs follow, and
-	// are reused if their interfaces return.
+	// One for each of spec.interfaces that is on a network, in that order. Attachments of earlier specs
+	// follow, and are reused if their interfaces return.
 	Attachments []*Attachment `protobuf:"bytes,80,rep,name=attachments,proto3" json:"attachments,omitempty"`
 	// One for each entry of spec.volumes, in that order. Holds of earlier specs follow.
 	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
@@ -5609,7 +2012,7 @@ type VM struct {
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// The spec as the user wrote it, without defaults.
-	WrittenSpec *VMSpec `protobuf:"bytes,232,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
+	WrittenSpec *v1.VMSpec `protobuf:"bytes,232,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
 	// The newest start when its user last asked for a restart.
 	RestartMark *RestartMark `protobuf:"bytes,233,opt,name=restart_mark,json=restartMark,proto3" json:"restart_mark,omitempty"`
 	// Log index at which the spec last changed.
@@ -5639,7 +2042,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +2054,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +2067,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VM) GetName() string {
@@ -5681,7 +2084,7 @@ func (x *VM) GetUid() string {
 	return ""
 }
 
-func (x *VM) GetSpec() *VMSpec {
+func (x *VM) GetSpec() *v1.VMSpec {
 	if x != nil {
 		return x.Spec
 	}
@@ -5912,7 +2315,7 @@ func (x *VM) GetChangeRevision() uint64 {
 	return 0
 }
 
-func (x *VM) GetWrittenSpec() *VMSpec {
+func (x *VM) GetWrittenSpec() *v1.VMSpec {
 	if x != nil {
 		return x.WrittenSpec
 	}
@@ -6004,7 +2407,7 @@ type PowerOrder struct {
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Assignment.run_generation before the request.
 	RunGeneration uint32 `protobuf:"varint,2,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
-	// Replaces VMSpec.stop_grace_ms. The agent kills a Program after this time.
+	// Replaces VMSpec.stop_grace. The agent kills a Program after this time.
 	StopGraceMs *uint32 `protobuf:"varint,3,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	// A Program waits up to a minute for a client before it starts.
 	AwaitClient   bool `protobuf:"varint,4,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
@@ -6014,7 +2417,7 @@ type PowerOrder struct {
 
 func (x *PowerOrder) Reset() {
 	*x = PowerOrder{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +2429,7 @@ func (x *PowerOrder) String() string {
 func (*PowerOrder) ProtoMessage() {}
 
 func (x *PowerOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +2442,7 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
 func (*PowerOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PowerOrder) GetRevision() uint64 {
@@ -6082,7 +2485,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +2497,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +2510,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -6138,7 +2541,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +2553,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +2566,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -6207,7 +2610,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6219,7 +2622,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6232,7 +2635,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -6269,7 +2672,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6281,7 +2684,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6294,7 +2697,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -6352,7 +2755,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6364,7 +2767,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6377,7 +2780,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VMDisk) GetName() string {
@@ -6503,7 +2906,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6515,7 +2918,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6528,7 +2931,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -6685,7 +3088,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6697,7 +3100,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6710,7 +3113,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -6751,7 +3154,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6763,7 +3166,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6776,7 +3179,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -6835,7 +3238,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6847,7 +3250,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6860,7 +3263,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6895,320 +3298,30 @@ var File_blixard_log_v1_vm_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
-	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
-	"\bArtifact\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x04R\x04size\"\xe5\x01\n" +
-	"\x05Image\x120\n" +
-	"\x06kernel\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06kernel\x120\n" +
-	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
-	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
-	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xe7\x03\n" +
-	"\aProgram\x12\x12\n" +
-	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
-	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
-	"\vworking_dir\x18\x03 \x01(\tR\n" +
-	"workingDir\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\x123\n" +
-	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x1f\n" +
-	"\vstop_signal\x18\x05 \x01(\tR\n" +
-	"stopSignal\x12\x1d\n" +
-	"\n" +
-	"file_paths\x18< \x03(\tR\tfilePaths\x12\x1a\n" +
-	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
-	"\n" +
-	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x12\x15\n" +
-	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x12&\n" +
-	"\x0ewritable_layer\x18\xc6\x05 \x01(\x04R\rwritableLayer\x121\n" +
-	"\x14kept_writable_layers\x18\xc7\x05 \x03(\x04R\x12keptWritableLayers\x1a6\n" +
-	"\bEnvEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8d\x04\n" +
-	"\x0eContainerImage\x12\x1c\n" +
-	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
-	"\n" +
-	"entrypoint\x18\x02 \x03(\tR\n" +
-	"entrypoint\x12\x12\n" +
-	"\x04args\x18\x03 \x03(\tR\x04args\x129\n" +
-	"\x03env\x18\x04 \x03(\v2'.blixard.log.v1.ContainerImage.EnvEntryR\x03env\x12\x1f\n" +
-	"\vworking_dir\x18\x05 \x01(\tR\n" +
-	"workingDir\x12\x12\n" +
-	"\x04user\x18\x06 \x01(\tR\x04user\x123\n" +
-	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x19\n" +
-	"\bsize_mib\x18\a \x01(\x04R\asizeMib\x122\n" +
-	"\x05files\x18< \x03(\v2\x1c.blixard.log.v1.MountedFilesR\x05files\x12\x1a\n" +
-	"\bterminal\x18\b \x01(\bR\bterminal\x12\x19\n" +
-	"\avolumes\x18\x9a\x03 \x03(\tR\avolumes\x12 \n" +
-	"\vstop_signal\x18\x9b\x03 \x01(\tR\n" +
-	"stopSignal\x12\x1e\n" +
-	"\n" +
-	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x1a6\n" +
-	"\bEnvEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
-	"\"\xf6\x03\n" +
-	"\fGuestOptions\x12\x1a\n" +
-	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
-	"\vdomain_name\x18\x02 \x01(\tR\n" +
-	"domainName\x12\x1f\n" +
-	"\vextra_hosts\x18\x03 \x03(\tR\n" +
-	"extraHosts\x12\x10\n" +
-	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x1d\n" +
-	"\n" +
-	"dns_search\x18\x05 \x03(\tR\tdnsSearch\x12\x1f\n" +
-	"\vdns_options\x18\x06 \x03(\tR\n" +
-	"dnsOptions\x12\x14\n" +
-	"\x05tmpfs\x18\a \x03(\tR\x05tmpfs\x12\x1b\n" +
-	"\tread_only\x18\b \x01(\bR\breadOnly\x12\x18\n" +
-	"\aulimits\x18\t \x03(\tR\aulimits\x12$\n" +
-	"\x0eshm_size_bytes\x18\n" +
-	" \x01(\x04R\fshmSizeBytes\x12\x12\n" +
-	"\x04init\x18\v \x01(\bR\x04init\x12\x16\n" +
-	"\x06groups\x18\f \x03(\tR\x06groups\x12\x18\n" +
-	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
-	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
-	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
-	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\x12\x1d\n" +
-	"\n" +
-	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\"a\n" +
-	"\fMountedFiles\x120\n" +
-	"\x06source\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x1f\n" +
-	"\vmount_point\x18\x02 \x01(\tR\n" +
-	"mountPoint\"\xb6\x01\n" +
-	"\x04Disk\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
-	"\x06source\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x19\n" +
-	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\x120\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\"\x89\x01\n" +
-	"\aProcess\x12\x12\n" +
-	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
-	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Process.EnvEntryR\x03env\x1a6\n" +
-	"\bEnvEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xda\x02\n" +
-	"\x05Nixos\x123\n" +
-	"\bnetworks\x18\x01 \x03(\v2\x17.blixard.log.v1.NetworkR\bnetworks\x120\n" +
-	"\avolumes\x18\x02 \x03(\v2\x16.blixard.log.v1.VolumeR\avolumes\x12-\n" +
-	"\x06shares\x18\x03 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x125\n" +
-	"\amodules\x18\x04 \x03(\v2\x1b.blixard.log.v1.NixosModuleR\amodules\x12#\n" +
-	"\rflake_modules\x18\x05 \x03(\tR\fflakeModules\x12.\n" +
-	"\x06kernel\x18\x06 \x01(\v2\x16.blixard.log.v1.KernelR\x06kernel\x12\x12\n" +
-	"\x04init\x18\a \x01(\tR\x04init\x12\x1b\n" +
-	"\tvsock_cid\x18\b \x01(\rR\bvsockCid\"m\n" +
-	"\aNetwork\x12'\n" +
-	"\x03tap\x18\x01 \x01(\v2\x13.blixard.log.v1.TapH\x00R\x03tap\x121\n" +
-	"\x04user\x18\x02 \x01(\v2\x1b.blixard.log.v1.UserNetworkH\x00R\x04userB\x06\n" +
-	"\x04kind\"?\n" +
-	"\x03Tap\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x10\n" +
-	"\x03mac\x18\x03 \x01(\tR\x03mac\"\x1f\n" +
-	"\vUserNetwork\x12\x10\n" +
-	"\x03mac\x18\x01 \x01(\tR\x03mac\"t\n" +
-	"\x06Volume\x120\n" +
-	"\x04root\x18\x01 \x01(\v2\x1a.blixard.log.v1.RootVolumeH\x00R\x04root\x120\n" +
-	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.DataVolumeH\x00R\x04dataB\x06\n" +
-	"\x04kind\"'\n" +
-	"\n" +
-	"RootVolume\x12\x19\n" +
-	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\"y\n" +
-	"\n" +
-	"DataVolume\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1f\n" +
-	"\vmount_point\x18\x04 \x01(\tR\n" +
-	"mountPoint\"\x83\x01\n" +
-	"\x05Share\x12\x10\n" +
-	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
-	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
-	"\vmount_point\x18\x03 \x01(\tR\n" +
-	"mountPoint\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x12\n" +
-	"\x04user\x18< \x01(\tR\x04user\"\x82\x01\n" +
-	"\vNixosModule\x12\x18\n" +
-	"\x06inline\x18\x01 \x01(\tH\x00R\x06inline\x12.\n" +
-	"\x04file\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\x04file\x12\x1f\n" +
-	"\n" +
-	"flake_part\x18\x03 \x01(\tH\x00R\tflakePartB\b\n" +
-	"\x06source\":\n" +
-	"\x06Kernel\x12\x18\n" +
-	"\apackage\x18\x01 \x01(\tR\apackage\x12\x16\n" +
-	"\x06params\x18\x02 \x03(\tR\x06params\"\x81\x02\n" +
-	"\x05Flake\x12\x12\n" +
-	"\x03ref\x18\x01 \x01(\tH\x00R\x03ref\x122\n" +
-	"\x06packed\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\x06packed\x124\n" +
-	"\aclosure\x18\x04 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\aclosure\x12\x1c\n" +
-	"\tattribute\x18\x03 \x01(\tR\tattribute\x12\x1d\n" +
-	"\n" +
-	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
-	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xcc\x04\n" +
-	"\rMicrovmConfig\x12:\n" +
-	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
-	"hypervisor\x12\x14\n" +
-	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12\x1d\n" +
-	"\n" +
-	"memory_mib\x18\x03 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x04 \x01(\x04R\adiskMib\x12\x1d\n" +
-	"\n" +
-	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
-	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
-	"\vpci_devices\x18\a \x03(\tR\n" +
-	"pciDevices\x12\x1c\n" +
-	"\tstateless\x18\x14 \x01(\bR\tstateless\x121\n" +
-	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12!\n" +
-	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\x12%\n" +
-	"\x0ehas_interfaces\x18\n" +
-	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
-	"\n" +
-	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
-	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\x127\n" +
-	"\avolumes\x18\r \x03(\v2\x1d.blixard.log.v1.MicrovmVolumeR\avolumes\x12#\n" +
-	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
-	"\rMicrovmVolume\x12\x14\n" +
-	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xed\v\n" +
-	"\x06VMSpec\x12:\n" +
-	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
-	"hypervisor\x12\x14\n" +
-	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12\x1d\n" +
-	"\n" +
-	"memory_mib\x18\x03 \x01(\x04R\tmemoryMib\x12-\n" +
-	"\x05image\x18\x04 \x01(\v2\x15.blixard.log.v1.ImageH\x00R\x05image\x123\n" +
-	"\aprocess\x18\x05 \x01(\v2\x17.blixard.log.v1.ProcessH\x00R\aprocess\x12-\n" +
-	"\x05nixos\x18\r \x01(\v2\x15.blixard.log.v1.NixosH\x00R\x05nixos\x12-\n" +
-	"\x05flake\x18\x0e \x01(\v2\x15.blixard.log.v1.FlakeH\x00R\x05flake\x12?\n" +
-	"\tcontainer\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.ContainerImageH\x00R\tcontainer\x127\n" +
-	"\arestart\x18\x06 \x01(\x0e2\x1d.blixard.log.v1.RestartPolicyR\arestart\x12<\n" +
-	"\fon_host_loss\x18\a \x01(\x0e2\x1a.blixard.log.v1.OnHostLossR\n" +
-	"onHostLoss\x12:\n" +
-	"\x06labels\x18\b \x03(\v2\".blixard.log.v1.VMSpec.LabelsEntryR\x06labels\x12=\n" +
-	"\arequire\x18\t \x03(\v2#.blixard.log.v1.VMSpec.RequireEntryR\arequire\x12\x19\n" +
-	"\blease_ms\x18\n" +
-	" \x01(\rR\aleaseMs\x12\"\n" +
-	"\rstop_grace_ms\x18\v \x01(\rR\vstopGraceMs\x12\x1a\n" +
-	"\bpriority\x18\f \x01(\x05R\bpriority\x125\n" +
-	"\ton_update\x18\x0f \x01(\x0e2\x18.blixard.log.v1.OnUpdateR\bonUpdate\x12\x1a\n" +
-	"\bprebuild\x18\x10 \x01(\rR\bprebuild\x12.\n" +
-	"\x06health\x18< \x01(\v2\x16.blixard.log.v1.HealthR\x06health\x125\n" +
-	"\bnetworks\x18P \x03(\v2\x19.blixard.log.v1.InterfaceR\bnetworks\x127\n" +
-	"\adevices\x18Z \x03(\v2\x1d.blixard.log.v1.DeviceRequestR\adevices\x125\n" +
-	"\avolumes\x18x \x03(\v2\x1b.blixard.log.v1.VolumeMountR\avolumes\x122\n" +
-	"\amachine\x18\xaa\x01 \x01(\x0e2\x17.blixard.log.v1.MachineR\amachine\x128\n" +
-	"\btemplate\x18\xb4\x01 \x01(\x0e2\x1b.blixard.log.v1.TemplateUseR\btemplate\x12.\n" +
-	"\x06shares\x18\xbe\x01 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x12)\n" +
-	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x12\x17\n" +
-	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x12\"\n" +
-	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x12\x1e\n" +
-	"\n" +
-	"cpu_shares\x18\xa4\x03 \x01(\rR\tcpuShares\x126\n" +
-	"\asecrets\x18\xb2\x05 \x03(\v2\x1b.blixard.log.v1.SecretMountR\asecrets\x12\x19\n" +
-	"\aservice\x18\xc6\x05 \x01(\tR\aservice\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
-	"\fRequireEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"\x8d\x01\n" +
-	"\vSecretMount\x12\x16\n" +
-	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
-	"\bvariable\x18\x03 \x01(\tR\bvariable\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
-	"\x03gid\x18\x05 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x06 \x01(\tR\x04mode\"9\n" +
-	"\rDeviceRequest\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\rR\x05count\"6\n" +
+	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
 	"\x06Device\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xd7\x01\n" +
-	"\vVolumeMount\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\x120\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\x12 \n" +
-	"\vmount_point\x18\xfa\x01 \x01(\tR\n" +
-	"mountPoint\x12\x11\n" +
-	"\x03own\x18\xfc\x02 \x01(\bR\x03own\x12\x18\n" +
-	"\ano_copy\x18\xa4\x03 \x01(\bR\x06noCopy\"\xa3\x01\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xa3\x01\n" +
 	"\n" +
 	"VolumeHold\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x18\n" +
 	"\aleaving\x18\x04 \x01(\bR\aleaving\x124\n" +
-	"\x16added_after_generation\x18\x0f \x01(\rR\x14addedAfterGeneration\"\x8c\x04\n" +
-	"\x06Health\x128\n" +
-	"\aprocess\x18\x01 \x01(\v2\x1c.blixard.log.v1.ProcessProbeH\x00R\aprocess\x122\n" +
-	"\x05agent\x18\x02 \x01(\v2\x1a.blixard.log.v1.AgentProbeH\x00R\x05agent\x12,\n" +
-	"\x03tcp\x18\x03 \x01(\v2\x18.blixard.log.v1.TCPProbeH\x00R\x03tcp\x12/\n" +
-	"\x04http\x18\x04 \x01(\v2\x19.blixard.log.v1.HTTPProbeH\x00R\x04http\x129\n" +
-	"\acommand\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.CommandProbeH\x00R\acommand\x12&\n" +
-	"\x0fstart_period_ms\x18\n" +
-	" \x01(\rR\rstartPeriodMs\x12\x1f\n" +
-	"\vinterval_ms\x18\v \x01(\rR\n" +
-	"intervalMs\x12\x1d\n" +
-	"\n" +
-	"timeout_ms\x18\f \x01(\rR\ttimeoutMs\x12+\n" +
-	"\x11healthy_threshold\x18\r \x01(\rR\x10healthyThreshold\x12/\n" +
-	"\x13unhealthy_threshold\x18\x0e \x01(\rR\x12unhealthyThreshold\x12+\n" +
-	"\x11start_interval_ms\x18\xf5\x03 \x01(\rR\x0fstartIntervalMsB\a\n" +
-	"\x05probe\"\x0e\n" +
-	"\fProcessProbe\"\f\n" +
-	"\n" +
-	"AgentProbe\"\"\n" +
-	"\fCommandProbe\x12\x12\n" +
-	"\x04argv\x18\x01 \x03(\tR\x04argv\"2\n" +
-	"\bTCPProbe\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\x02 \x01(\rR\x04port\"_\n" +
-	"\tHTTPProbe\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
-	"\x04path\x18\x03 \x01(\tR\x04path\x12\x16\n" +
-	"\x06status\x18\x04 \x01(\rR\x06status\"`\n" +
+	"\x16added_after_generation\x18\x0f \x01(\rR\x14addedAfterGeneration\"`\n" +
 	"\n" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x84\x02\n" +
-	"\tInterface\x12\x18\n" +
-	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x10\n" +
-	"\x03mac\x18\x04 \x01(\tR\x03mac\x121\n" +
-	"\x05ports\x18\x05 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x124\n" +
-	"\areceive\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\areceive\x12.\n" +
-	"\x04send\x18\x97\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\x04send\x12\x18\n" +
-	"\aaliases\x18\x06 \x03(\tR\aaliases\"V\n" +
-	"\tBandwidth\x12(\n" +
-	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12\x1f\n" +
-	"\vburst_bytes\x18\x02 \x01(\x04R\n" +
-	"burstBytes\"[\n" +
-	"\tDiskLimit\x12(\n" +
-	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12$\n" +
-	"\x0eops_per_second\x18\x02 \x01(\x04R\fopsPerSecond\"\xaf\x01\n" +
-	"\vPortForward\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
-	"\thost_port\x18\x02 \x01(\rR\bhostPort\x12\x1d\n" +
-	"\n" +
-	"guest_port\x18\x03 \x01(\rR\tguestPort\x124\n" +
-	"\bprotocol\x18\x04 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\rR\x05count\"\x9d\x01\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x99\x01\n" +
 	"\fPortConflict\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
-	"\x04port\x18\x02 \x01(\rR\x04port\x124\n" +
-	"\bprotocol\x18\x03 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\x12\x18\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
 	"\aprogram\x18\x04 \x01(\tR\aprogram\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"T\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"P\n" +
 	"\bHostPort\x12\x12\n" +
-	"\x04port\x18\x01 \x01(\rR\x04port\x124\n" +
-	"\bprotocol\x18\x02 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\x84\x02\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x120\n" +
+	"\bprotocol\x18\x02 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\x84\x02\n" +
 	"\n" +
 	"Attachment\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
@@ -7218,20 +3331,20 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\tfixed_mac\x18\x05 \x01(\bR\bfixedMac\x12\x1a\n" +
 	"\baddress6\x18\x06 \x01(\tR\baddress6\x12'\n" +
 	"\x0fservice_address\x18\a \x01(\tR\x0eserviceAddress\x12)\n" +
-	"\x10service_address6\x18\b \x01(\tR\x0fserviceAddress6\"\xa3\x01\n" +
+	"\x10service_address6\x18\b \x01(\tR\x0fserviceAddress6\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
-	"\amodules\x18\x04 \x01(\tR\amodules\x12,\n" +
-	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\xa6\x02\n" +
+	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\xa2\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
-	"\rclosure_bytes\x18\x02 \x01(\x04R\fclosureBytes\x12:\n" +
+	"\rclosure_bytes\x18\x02 \x01(\x04R\fclosureBytes\x126\n" +
 	"\n" +
-	"hypervisor\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\x03 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x16\n" +
 	"\x06locked\x18\x04 \x01(\tR\x06locked\x12\x14\n" +
 	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x14\n" +
@@ -7240,16 +3353,16 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vshares_host\x18\t \x01(\bR\n" +
 	"sharesHost\x12\x1b\n" +
 	"\tneeds_kvm\x18\n" +
-	" \x01(\bR\bneedsKvm\"\xb4\x02\n" +
+	" \x01(\bR\bneedsKvm\"\xac\x02\n" +
 	"\n" +
 	"Generation\x12'\n" +
-	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12(\n" +
+	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12&\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12(\n" +
 	"\x04pins\x18\x03 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
 	"\x06runner\x18\x04 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\x12:\n" +
-	"\fwritten_spec\x18\xe6\x01 \x01(\v2\x16.blixard.log.v1.VMSpecR\vwrittenSpec\"\x90\x01\n" +
+	"createTime\x126\n" +
+	"\fwritten_spec\x18\xe6\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\"\x90\x01\n" +
 	"\vRestoreFrom\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -7261,15 +3374,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb2\x06\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xae\x06\n" +
 	"\tPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12=\n" +
 	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x120\n" +
 	"\x05lease\x18\x04 \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\x05lease\x12=\n" +
-	"\ftarget_lease\x18\x05 \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\vtargetLease\x12:\n" +
+	"\ftarget_lease\x18\x05 \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\vtargetLease\x126\n" +
 	"\n" +
-	"hypervisor\x18\x06 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x18\x06 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x14\n" +
 	"\x05vcpus\x18\a \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
@@ -7320,11 +3433,11 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xfd\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xf5\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
-	"\x04spec\x18\x03 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
+	"\x04spec\x18\x03 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12\x10\n" +
 	"\x03run\x18\x04 \x01(\bR\x03run\x12%\n" +
 	"\x0erun_generation\x18\x05 \x01(\rR\rrunGeneration\x12\x1a\n" +
 	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x12\x1e\n" +
@@ -7360,8 +3473,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x11found_handed_over\x18\xcc\x01 \x01(\x04R\x0ffoundHandedOver\x12*\n" +
 	"\x10failed_migration\x18\xcd\x01 \x01(\x04R\x0ffailedMigration\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
-	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12:\n" +
-	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x16.blixard.log.v1.VMSpecR\vwrittenSpec\x12?\n" +
+	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x126\n" +
+	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\x12?\n" +
 	"\frestart_mark\x18\xe9\x01 \x01(\v2\x1b.blixard.log.v1.RestartMarkR\vrestartMark\x12$\n" +
 	"\rspec_revision\x18\xea\x01 \x01(\x04R\fspecRevision\x126\n" +
 	"\thost_loss\x18\xf0\x01 \x01(\v2\x18.blixard.log.v1.HostLossR\bhostLoss\x12D\n" +
@@ -7461,14 +3574,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x123\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x17.blixard.log.v1.VerdictR\bverdicts\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision*\x92\x01\n" +
-	"\n" +
-	"Hypervisor\x12\x1a\n" +
-	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fHYPERVISOR_QEMU\x10\x01\x12\x1f\n" +
-	"\x1bHYPERVISOR_CLOUD_HYPERVISOR\x10\x02\x12\x1a\n" +
-	"\x16HYPERVISOR_FIRECRACKER\x10\x03\x12\x16\n" +
-	"\x12HYPERVISOR_PROCESS\x10\x04*\xaa\x04\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision*\xaa\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -7493,29 +3599,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x14CAPABILITY_TEMPLATES\x10\x12\x12\x14\n" +
 	"\x10CAPABILITY_AGENT\x10\x13\x12\x16\n" +
 	"\x12CAPABILITY_CONSOLE\x10\x14\x12\x15\n" +
-	"\x11CAPABILITY_COPIES\x10\x15*H\n" +
-	"\aMachine\x12\x17\n" +
-	"\x13MACHINE_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fMACHINE_MICROVM\x10\x01\x12\x0f\n" +
-	"\vMACHINE_Q35\x10\x02*X\n" +
-	"\vTemplateUse\x12\x1c\n" +
-	"\x18TEMPLATE_USE_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11TEMPLATE_USE_AUTO\x10\x01\x12\x14\n" +
-	"\x10TEMPLATE_USE_OFF\x10\x02*\x83\x01\n" +
-	"\rRestartPolicy\x12\x1e\n" +
-	"\x1aRESTART_POLICY_UNSPECIFIED\x10\x00\x12\x19\n" +
-	"\x15RESTART_POLICY_ALWAYS\x10\x01\x12\x1d\n" +
-	"\x19RESTART_POLICY_ON_FAILURE\x10\x02\x12\x18\n" +
-	"\x14RESTART_POLICY_NEVER\x10\x03*[\n" +
-	"\n" +
-	"OnHostLoss\x12\x1c\n" +
-	"\x18ON_HOST_LOSS_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14ON_HOST_LOSS_REPLACE\x10\x01\x12\x15\n" +
-	"\x11ON_HOST_LOSS_WAIT\x10\x02*V\n" +
-	"\bOnUpdate\x12\x19\n" +
-	"\x15ON_UPDATE_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14ON_UPDATE_NEXT_START\x10\x01\x12\x15\n" +
-	"\x11ON_UPDATE_RESTART\x10\x02*l\n" +
+	"\x11CAPABILITY_COPIES\x10\x15*l\n" +
 	"\n" +
 	"LeaseClass\x12\x1b\n" +
 	"\x17LEASE_CLASS_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -7552,11 +3636,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x16BOOT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12BOOT_STATE_BOOTING\x10\x01\x12\x15\n" +
 	"\x11BOOT_STATE_BOOTED\x10\x02\x12\x15\n" +
-	"\x11BOOT_STATE_FAILED\x10\x03*H\n" +
-	"\bProtocol\x12\x18\n" +
-	"\x14PROTOCOL_UNSPECIFIED\x10\x00\x12\x10\n" +
-	"\fPROTOCOL_TCP\x10\x01\x12\x10\n" +
-	"\fPROTOCOL_UDP\x10\x02*\x9f\x02\n" +
+	"\x11BOOT_STATE_FAILED\x10\x03*\x9f\x02\n" +
 	"\x0eMigrationState\x12\x1f\n" +
 	"\x1bMIGRATION_STATE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19MIGRATION_STATE_PREPARING\x10\x01\x12\x1b\n" +
@@ -7580,210 +3660,109 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_vm_proto_rawDescData
 }
 
-var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
-	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
-	(Capability)(0),               // 1: blixard.log.v1.Capability
-	(Machine)(0),                  // 2: blixard.log.v1.Machine
-	(TemplateUse)(0),              // 3: blixard.log.v1.TemplateUse
-	(RestartPolicy)(0),            // 4: blixard.log.v1.RestartPolicy
-	(OnHostLoss)(0),               // 5: blixard.log.v1.OnHostLoss
-	(OnUpdate)(0),                 // 6: blixard.log.v1.OnUpdate
-	(LeaseClass)(0),               // 7: blixard.log.v1.LeaseClass
-	(Phase)(0),                    // 8: blixard.log.v1.Phase
-	(HealthState)(0),              // 9: blixard.log.v1.HealthState
-	(ReplicaState)(0),             // 10: blixard.log.v1.ReplicaState
-	(BootState)(0),                // 11: blixard.log.v1.BootState
-	(Protocol)(0),                 // 12: blixard.log.v1.Protocol
-	(MigrationState)(0),           // 13: blixard.log.v1.MigrationState
-	(*Artifact)(nil),              // 14: blixard.log.v1.Artifact
-	(*Image)(nil),                 // 15: blixard.log.v1.Image
-	(*Program)(nil),               // 16: blixard.log.v1.Program
-	(*ContainerImage)(nil),        // 17: blixard.log.v1.ContainerImage
-	(*GuestOptions)(nil),          // 18: blixard.log.v1.GuestOptions
-	(*MountedFiles)(nil),          // 19: blixard.log.v1.MountedFiles
-	(*Disk)(nil),                  // 20: blixard.log.v1.Disk
-	(*Process)(nil),               // 21: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 22: blixard.log.v1.Nixos
-	(*Network)(nil),               // 23: blixard.log.v1.Network
-	(*Tap)(nil),                   // 24: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 25: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 26: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 27: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 28: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 29: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 30: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 31: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 32: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 33: blixard.log.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),         // 34: blixard.log.v1.MicrovmVolume
-	(*VMSpec)(nil),                // 35: blixard.log.v1.VMSpec
-	(*SecretMount)(nil),           // 36: blixard.log.v1.SecretMount
-	(*DeviceRequest)(nil),         // 37: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 38: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 39: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 40: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 41: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 42: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 43: blixard.log.v1.AgentProbe
-	(*CommandProbe)(nil),          // 44: blixard.log.v1.CommandProbe
-	(*TCPProbe)(nil),              // 45: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 46: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 47: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 48: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 49: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 50: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 51: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 52: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 53: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 54: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 55: blixard.log.v1.Pins
-	(*Runner)(nil),                // 56: blixard.log.v1.Runner
-	(*Generation)(nil),            // 57: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 58: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 59: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 60: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 61: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 62: blixard.log.v1.Failure
-	(*VM)(nil),                    // 63: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 64: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 65: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 66: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 67: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 68: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 69: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 70: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 71: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 72: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 73: blixard.log.v1.Explanation
-	nil,                           // 74: blixard.log.v1.Program.EnvEntry
-	nil,                           // 75: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 76: blixard.log.v1.Process.EnvEntry
-	nil,                           // 77: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 78: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 79: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 80: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 81: google.protobuf.Timestamp
+	(Capability)(0),               // 0: blixard.log.v1.Capability
+	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
+	(Phase)(0),                    // 2: blixard.log.v1.Phase
+	(HealthState)(0),              // 3: blixard.log.v1.HealthState
+	(ReplicaState)(0),             // 4: blixard.log.v1.ReplicaState
+	(BootState)(0),                // 5: blixard.log.v1.BootState
+	(MigrationState)(0),           // 6: blixard.log.v1.MigrationState
+	(*Device)(nil),                // 7: blixard.log.v1.Device
+	(*VolumeHold)(nil),            // 8: blixard.log.v1.VolumeHold
+	(*BootReport)(nil),            // 9: blixard.log.v1.BootReport
+	(*PortConflict)(nil),          // 10: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 11: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 12: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 13: blixard.log.v1.Pins
+	(*Runner)(nil),                // 14: blixard.log.v1.Runner
+	(*Generation)(nil),            // 15: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 16: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 17: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 18: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 19: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 20: blixard.log.v1.Failure
+	(*VM)(nil),                    // 21: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 22: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 23: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 24: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 25: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 26: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 27: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 28: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 29: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 30: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 31: blixard.log.v1.Explanation
+	nil,                           // 32: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 33: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 34: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 35: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 36: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 37: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	14,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	14,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	20,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	16,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	74,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	18,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	75,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	18,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
-	19,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
-	14,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
-	14,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	50,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	76,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	23,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	26,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	29,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	30,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	31,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	24,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	25,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	27,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	28,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	14,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	14,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	14,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	33,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
-	0,   // 26: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	51,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	34,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
-	0,   // 29: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	15,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	21,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	22,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	32,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	17,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	4,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	5,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	77,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	78,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	6,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	41,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	48,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	37,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	39,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,   // 44: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	3,   // 45: blixard.log.v1.VMSpec.template:type_name -> blixard.log.v1.TemplateUse
-	29,  // 46: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	36,  // 47: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
-	50,  // 48: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	42,  // 49: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	43,  // 50: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	45,  // 51: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	46,  // 52: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	44,  // 53: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
-	11,  // 54: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	51,  // 55: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	49,  // 56: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	49,  // 57: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	12,  // 58: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 59: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 60: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	14,  // 61: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 62: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	35,  // 63: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	55,  // 64: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	56,  // 65: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	81,  // 66: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	35,  // 67: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	59,  // 68: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	7,   // 69: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	7,   // 70: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 71: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	53,  // 72: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	38,  // 73: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	47,  // 74: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	8,   // 75: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	81,  // 76: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	9,   // 77: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	47,  // 78: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	62,  // 79: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	10,  // 80: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	81,  // 81: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	35,  // 82: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	60,  // 83: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	61,  // 84: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	81,  // 85: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	55,  // 86: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	56,  // 87: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	54,  // 88: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	40,  // 89: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	58,  // 90: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	70,  // 91: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	69,  // 92: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	59,  // 93: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	67,  // 94: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	35,  // 95: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	68,  // 96: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	65,  // 97: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	66,  // 98: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	52,  // 99: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	64,  // 100: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	81,  // 101: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	79,  // 102: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	80,  // 103: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	59,  // 104: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	13,  // 105: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	60,  // 106: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	71,  // 107: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	81,  // 108: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	81,  // 109: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	63,  // 110: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	72,  // 111: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	112, // [112:112] is the sub-list for method output_type
-	112, // [112:112] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	34, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	34, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	35, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	36, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	37, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	38, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	37, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	17, // 10: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	1,  // 11: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	1,  // 12: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	36, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	11, // 14: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	7,  // 15: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	9,  // 16: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	2,  // 17: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	38, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	3,  // 19: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	9,  // 20: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	20, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	4,  // 22: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	38, // 23: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	37, // 24: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	18, // 25: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	19, // 26: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	38, // 27: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	13, // 28: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	14, // 29: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	12, // 30: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	8,  // 31: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	16, // 32: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	28, // 33: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	27, // 34: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	17, // 35: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	25, // 36: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	37, // 37: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	26, // 38: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	23, // 39: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	24, // 40: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 41: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	22, // 42: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	38, // 43: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	32, // 44: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	33, // 45: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	17, // 46: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	6,  // 47: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	18, // 48: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	29, // 49: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	38, // 50: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	38, // 51: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	21, // 52: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	30, // 53: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7791,46 +3770,14 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[9].OneofWrappers = []any{
-		(*Network_Tap)(nil),
-		(*Network_User)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[12].OneofWrappers = []any{
-		(*Volume_Root)(nil),
-		(*Volume_Data)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{
-		(*NixosModule_Inline)(nil),
-		(*NixosModule_File)(nil),
-		(*NixosModule_FlakePart)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{
-		(*Flake_Ref)(nil),
-		(*Flake_Packed)(nil),
-		(*Flake_Closure)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[21].OneofWrappers = []any{
-		(*VMSpec_Image)(nil),
-		(*VMSpec_Process)(nil),
-		(*VMSpec_Nixos)(nil),
-		(*VMSpec_Flake)(nil),
-		(*VMSpec_Container)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[27].OneofWrappers = []any{
-		(*Health_Process)(nil),
-		(*Health_Agent)(nil),
-		(*Health_Tcp)(nil),
-		(*Health_Http)(nil),
-		(*Health_Command)(nil),
-	}
-	file_blixard_log_v1_vm_proto_msgTypes[50].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
-			NumEnums:      14,
-			NumMessages:   67,
+			NumEnums:      7,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3,3456 +3,15 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-18071) + uint(18071-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9732) + uint(9732-len(file_blixard_log_v1_vm_proto_rawDesc))
 
-func (x *Artifact) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Digest) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Digest))
-	}
-	if x.Size != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Size))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Artifact) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Size != 0 {
-		i = putVarint(b, i, uint64(x.Size))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Artifact) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Digest = r.string()
-		case 16:
-			x.Size = uint64(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Artifact) shallow() *Artifact {
-	if x == nil {
-		return nil
-	}
-	return &Artifact{
-		Digest:        x.Digest,
-		Size:          x.Size,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Artifact) clone() *Artifact {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *Artifact) equal(y *Artifact) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Digest == y.Digest &&
-		x.Size == y.Size &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Image) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Kernel != nil {
-		n += 1 + protowire.SizeBytes(x.Kernel.sizeWire())
-	}
-	if x.Initrd != nil {
-		n += 1 + protowire.SizeBytes(x.Initrd.sizeWire())
-	}
-	if len(x.Cmdline) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Cmdline))
-	}
-	for _, v := range x.Disks {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	if x.Program != nil {
-		n += 2 + protowire.SizeBytes(x.Program.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Image) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Program != nil {
-		{
-			end := i
-			i = x.Program.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 2002)
-	}
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Disks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 34)
-	}
-	if len(x.Cmdline) > 0 {
-		i = putString(b, i, x.Cmdline)
-		i = putVarint(b, i, 26)
-	}
-	if x.Initrd != nil {
-		{
-			end := i
-			i = x.Initrd.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	}
-	if x.Kernel != nil {
-		{
-			end := i
-			i = x.Kernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Image) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Kernel == nil)
-			x.Kernel = readInto(new(Artifact), r.nested())
-		case 18:
-			r.require(x.Initrd == nil)
-			x.Initrd = readInto(new(Artifact), r.nested())
-		case 26:
-			x.Cmdline = r.string()
-		case 34:
-			x.Disks = append(x.Disks, readInto(new(Disk), r.nested()))
-		case 2002:
-			r.require(x.Program == nil)
-			x.Program = readInto(new(Program), r.nested())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Image) shallow() *Image {
-	if x == nil {
-		return nil
-	}
-	return &Image{
-		Kernel:        x.Kernel,
-		Initrd:        x.Initrd,
-		Cmdline:       x.Cmdline,
-		Disks:         cloneList(x.Disks),
-		Program:       x.Program,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Image) clone() *Image {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Kernel = x.Kernel.clone()
-	x.Initrd = x.Initrd.clone()
-	for i, v := range x.Disks {
-		x.Disks[i] = v.clone()
-	}
-	x.Program = x.Program.clone()
-	return x
-}
-
-func (x *Image) equal(y *Image) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Disks) != len(y.Disks) {
-		return false
-	}
-	for i, v := range x.Disks {
-		if !(v.equal(y.Disks[i])) {
-			return false
-		}
-	}
-	return x.Kernel.equal(y.Kernel) &&
-		x.Initrd.equal(y.Initrd) &&
-		x.Cmdline == y.Cmdline &&
-		x.Program.equal(y.Program) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Program) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	for _, v := range x.Argv {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for k, v := range x.Env {
-		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
-		n += 1 + protowire.SizeBytes(e)
-	}
-	if len(x.WorkingDir) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.WorkingDir))
-	}
-	if len(x.User) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.User))
-	}
-	if len(x.StopSignal) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.StopSignal))
-	}
-	if x.Terminal {
-		n += 1 + 1
-	}
-	for _, v := range x.FilePaths {
-		n += 2 + protowire.SizeBytes(len(v))
-	}
-	if x.KeepInput {
-		n += 2 + 1
-	}
-	if x.Guest != nil {
-		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
-	}
-	if len(x.Image) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.Image))
-	}
-	if x.WritableLayer != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.WritableLayer))
-	}
-	if len(x.KeptWritableLayers) > 0 {
-		e := 0
-		for _, v := range x.KeptWritableLayers {
-			e += protowire.SizeVarint(uint64(v))
-		}
-		n += 2 + protowire.SizeBytes(e)
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Program) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.KeptWritableLayers) > 0 {
-		end := i
-		for k := len(x.KeptWritableLayers) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.KeptWritableLayers[k]))
-		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 5690)
-	}
-	if x.WritableLayer != 0 {
-		i = putVarint(b, i, uint64(x.WritableLayer))
-		i = putVarint(b, i, 5680)
-	}
-	if len(x.Image) > 0 {
-		i = putString(b, i, x.Image)
-		i = putVarint(b, i, 5602)
-	}
-	if x.Guest != nil {
-		{
-			end := i
-			i = x.Guest.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 4002)
-	}
-	if x.KeepInput {
-		i = putBool(b, i, x.KeepInput)
-		i = putVarint(b, i, 3296)
-	}
-	for k := len(x.FilePaths) - 1; k >= 0; k-- {
-		i = putString(b, i, x.FilePaths[k])
-		i = putVarint(b, i, 482)
-	}
-	if x.Terminal {
-		i = putBool(b, i, x.Terminal)
-		i = putVarint(b, i, 48)
-	}
-	if len(x.StopSignal) > 0 {
-		i = putString(b, i, x.StopSignal)
-		i = putVarint(b, i, 42)
-	}
-	if len(x.User) > 0 {
-		i = putString(b, i, x.User)
-		i = putVarint(b, i, 34)
-	}
-	if len(x.WorkingDir) > 0 {
-		i = putString(b, i, x.WorkingDir)
-		i = putVarint(b, i, 26)
-	}
-	if len(x.Env) > 0 {
-		var few [8]string
-		for _, k := range backward(few[:0], x.Env) {
-			end := i
-			i = putString(b, i, x.Env[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 18)
-		}
-	}
-	for k := len(x.Argv) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Argv[k])
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Program) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Argv = append(x.Argv, r.string())
-		case 18:
-			r.mapEntry(&x.Env)
-		case 26:
-			x.WorkingDir = r.string()
-		case 34:
-			x.User = r.string()
-		case 4002:
-			r.require(x.Guest == nil)
-			x.Guest = readInto(new(GuestOptions), r.nested())
-		case 42:
-			x.StopSignal = r.string()
-		case 482:
-			x.FilePaths = append(x.FilePaths, r.string())
-		case 48:
-			x.Terminal = r.varint() != 0
-		case 3296:
-			x.KeepInput = r.varint() != 0
-		case 5602:
-			x.Image = r.string()
-		case 5680:
-			x.WritableLayer = uint64(r.varint())
-		case 5690:
-			for r := r.nested(); len(r.b) > 0; {
-				x.KeptWritableLayers = append(x.KeptWritableLayers, uint64(r.varint()))
-			}
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Program) shallow() *Program {
-	if x == nil {
-		return nil
-	}
-	return &Program{
-		Argv:               cloneList(x.Argv),
-		Env:                x.Env,
-		WorkingDir:         x.WorkingDir,
-		User:               x.User,
-		StopSignal:         x.StopSignal,
-		Terminal:           x.Terminal,
-		FilePaths:          cloneList(x.FilePaths),
-		KeepInput:          x.KeepInput,
-		Guest:              x.Guest,
-		Image:              x.Image,
-		WritableLayer:      x.WritableLayer,
-		KeptWritableLayers: cloneList(x.KeptWritableLayers),
-		unknownFields:      cloneList(x.unknownFields),
-	}
-}
-
-func (x *Program) clone() *Program {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Env = cloneMap(x.Env)
-	x.Guest = x.Guest.clone()
-	return x
-}
-
-func (x *Program) equal(y *Program) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Argv) != len(y.Argv) {
-		return false
-	}
-	for i, v := range x.Argv {
-		if !(v == y.Argv[i]) {
-			return false
-		}
-	}
-	if len(x.FilePaths) != len(y.FilePaths) {
-		return false
-	}
-	for i, v := range x.FilePaths {
-		if !(v == y.FilePaths[i]) {
-			return false
-		}
-	}
-	if len(x.KeptWritableLayers) != len(y.KeptWritableLayers) {
-		return false
-	}
-	for i, v := range x.KeptWritableLayers {
-		if !(v == y.KeptWritableLayers[i]) {
-			return false
-		}
-	}
-	return equalMap(x.Env, y.Env) &&
-		x.WorkingDir == y.WorkingDir &&
-		x.User == y.User &&
-		x.StopSignal == y.StopSignal &&
-		x.Terminal == y.Terminal &&
-		x.KeepInput == y.KeepInput &&
-		x.Guest.equal(y.Guest) &&
-		x.Image == y.Image &&
-		x.WritableLayer == y.WritableLayer &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *ContainerImage) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Reference) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Reference))
-	}
-	for _, v := range x.Entrypoint {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.Args {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for k, v := range x.Env {
-		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
-		n += 1 + protowire.SizeBytes(e)
-	}
-	if len(x.WorkingDir) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.WorkingDir))
-	}
-	if len(x.User) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.User))
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	if x.Terminal {
-		n += 1 + 1
-	}
-	for _, v := range x.Files {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Volumes {
-		n += 2 + protowire.SizeBytes(len(v))
-	}
-	if len(x.StopSignal) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.StopSignal))
-	}
-	if x.KeepInput {
-		n += 2 + 1
-	}
-	if x.Guest != nil {
-		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ContainerImage) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Guest != nil {
-		{
-			end := i
-			i = x.Guest.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 4002)
-	}
-	if x.KeepInput {
-		i = putBool(b, i, x.KeepInput)
-		i = putVarint(b, i, 3296)
-	}
-	if len(x.StopSignal) > 0 {
-		i = putString(b, i, x.StopSignal)
-		i = putVarint(b, i, 3290)
-	}
-	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Volumes[k])
-		i = putVarint(b, i, 3282)
-	}
-	for k := len(x.Files) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Files[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 482)
-	}
-	if x.Terminal {
-		i = putBool(b, i, x.Terminal)
-		i = putVarint(b, i, 64)
-	}
-	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 56)
-	}
-	if len(x.User) > 0 {
-		i = putString(b, i, x.User)
-		i = putVarint(b, i, 50)
-	}
-	if len(x.WorkingDir) > 0 {
-		i = putString(b, i, x.WorkingDir)
-		i = putVarint(b, i, 42)
-	}
-	if len(x.Env) > 0 {
-		var few [8]string
-		for _, k := range backward(few[:0], x.Env) {
-			end := i
-			i = putString(b, i, x.Env[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 34)
-		}
-	}
-	for k := len(x.Args) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Args[k])
-		i = putVarint(b, i, 26)
-	}
-	for k := len(x.Entrypoint) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Entrypoint[k])
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Reference) > 0 {
-		i = putString(b, i, x.Reference)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *ContainerImage) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Reference = r.string()
-		case 18:
-			x.Entrypoint = append(x.Entrypoint, r.string())
-		case 26:
-			x.Args = append(x.Args, r.string())
-		case 34:
-			r.mapEntry(&x.Env)
-		case 42:
-			x.WorkingDir = r.string()
-		case 50:
-			x.User = r.string()
-		case 4002:
-			r.require(x.Guest == nil)
-			x.Guest = readInto(new(GuestOptions), r.nested())
-		case 56:
-			x.SizeMib = uint64(r.varint())
-		case 482:
-			x.Files = append(x.Files, readInto(new(MountedFiles), r.nested()))
-		case 64:
-			x.Terminal = r.varint() != 0
-		case 3282:
-			x.Volumes = append(x.Volumes, r.string())
-		case 3290:
-			x.StopSignal = r.string()
-		case 3296:
-			x.KeepInput = r.varint() != 0
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *ContainerImage) shallow() *ContainerImage {
-	if x == nil {
-		return nil
-	}
-	return &ContainerImage{
-		Reference:     x.Reference,
-		Entrypoint:    cloneList(x.Entrypoint),
-		Args:          cloneList(x.Args),
-		Env:           x.Env,
-		WorkingDir:    x.WorkingDir,
-		User:          x.User,
-		SizeMib:       x.SizeMib,
-		Terminal:      x.Terminal,
-		Files:         cloneList(x.Files),
-		Volumes:       cloneList(x.Volumes),
-		StopSignal:    x.StopSignal,
-		KeepInput:     x.KeepInput,
-		Guest:         x.Guest,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *ContainerImage) clone() *ContainerImage {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Env = cloneMap(x.Env)
-	for i, v := range x.Files {
-		x.Files[i] = v.clone()
-	}
-	x.Guest = x.Guest.clone()
-	return x
-}
-
-func (x *ContainerImage) equal(y *ContainerImage) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Entrypoint) != len(y.Entrypoint) {
-		return false
-	}
-	for i, v := range x.Entrypoint {
-		if !(v == y.Entrypoint[i]) {
-			return false
-		}
-	}
-	if len(x.Args) != len(y.Args) {
-		return false
-	}
-	for i, v := range x.Args {
-		if !(v == y.Args[i]) {
-			return false
-		}
-	}
-	if len(x.Files) != len(y.Files) {
-		return false
-	}
-	for i, v := range x.Files {
-		if !(v.equal(y.Files[i])) {
-			return false
-		}
-	}
-	if len(x.Volumes) != len(y.Volumes) {
-		return false
-	}
-	for i, v := range x.Volumes {
-		if !(v == y.Volumes[i]) {
-			return false
-		}
-	}
-	return x.Reference == y.Reference &&
-		equalMap(x.Env, y.Env) &&
-		x.WorkingDir == y.WorkingDir &&
-		x.User == y.User &&
-		x.SizeMib == y.SizeMib &&
-		x.Terminal == y.Terminal &&
-		x.StopSignal == y.StopSignal &&
-		x.KeepInput == y.KeepInput &&
-		x.Guest.equal(y.Guest) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *GuestOptions) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Hostname) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Hostname))
-	}
-	if len(x.DomainName) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.DomainName))
-	}
-	for _, v := range x.ExtraHosts {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.Dns {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.DnsSearch {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.DnsOptions {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.Tmpfs {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.ReadOnly {
-		n += 1 + 1
-	}
-	for _, v := range x.Ulimits {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.ShmSizeBytes != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.ShmSizeBytes))
-	}
-	if x.Init {
-		n += 1 + 1
-	}
-	for _, v := range x.Groups {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.Sysctls {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.CapDrop {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.CapAdd {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.NoNewPrivileges {
-		n += 2 + 1
-	}
-	if x.PidsLimit != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.PidsLimit))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *GuestOptions) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.PidsLimit != 0 {
-		i = putVarint(b, i, uint64(x.PidsLimit))
-		i = putVarint(b, i, 136)
-	}
-	if x.NoNewPrivileges {
-		i = putBool(b, i, x.NoNewPrivileges)
-		i = putVarint(b, i, 128)
-	}
-	for k := len(x.CapAdd) - 1; k >= 0; k-- {
-		i = putString(b, i, x.CapAdd[k])
-		i = putVarint(b, i, 122)
-	}
-	for k := len(x.CapDrop) - 1; k >= 0; k-- {
-		i = putString(b, i, x.CapDrop[k])
-		i = putVarint(b, i, 114)
-	}
-	for k := len(x.Sysctls) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Sysctls[k])
-		i = putVarint(b, i, 106)
-	}
-	for k := len(x.Groups) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Groups[k])
-		i = putVarint(b, i, 98)
-	}
-	if x.Init {
-		i = putBool(b, i, x.Init)
-		i = putVarint(b, i, 88)
-	}
-	if x.ShmSizeBytes != 0 {
-		i = putVarint(b, i, uint64(x.ShmSizeBytes))
-		i = putVarint(b, i, 80)
-	}
-	for k := len(x.Ulimits) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Ulimits[k])
-		i = putVarint(b, i, 74)
-	}
-	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 64)
-	}
-	for k := len(x.Tmpfs) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Tmpfs[k])
-		i = putVarint(b, i, 58)
-	}
-	for k := len(x.DnsOptions) - 1; k >= 0; k-- {
-		i = putString(b, i, x.DnsOptions[k])
-		i = putVarint(b, i, 50)
-	}
-	for k := len(x.DnsSearch) - 1; k >= 0; k-- {
-		i = putString(b, i, x.DnsSearch[k])
-		i = putVarint(b, i, 42)
-	}
-	for k := len(x.Dns) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Dns[k])
-		i = putVarint(b, i, 34)
-	}
-	for k := len(x.ExtraHosts) - 1; k >= 0; k-- {
-		i = putString(b, i, x.ExtraHosts[k])
-		i = putVarint(b, i, 26)
-	}
-	if len(x.DomainName) > 0 {
-		i = putString(b, i, x.DomainName)
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Hostname) > 0 {
-		i = putString(b, i, x.Hostname)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *GuestOptions) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Hostname = r.string()
-		case 18:
-			x.DomainName = r.string()
-		case 26:
-			x.ExtraHosts = append(x.ExtraHosts, r.string())
-		case 34:
-			x.Dns = append(x.Dns, r.string())
-		case 42:
-			x.DnsSearch = append(x.DnsSearch, r.string())
-		case 50:
-			x.DnsOptions = append(x.DnsOptions, r.string())
-		case 58:
-			x.Tmpfs = append(x.Tmpfs, r.string())
-		case 64:
-			x.ReadOnly = r.varint() != 0
-		case 74:
-			x.Ulimits = append(x.Ulimits, r.string())
-		case 80:
-			x.ShmSizeBytes = uint64(r.varint())
-		case 88:
-			x.Init = r.varint() != 0
-		case 98:
-			x.Groups = append(x.Groups, r.string())
-		case 106:
-			x.Sysctls = append(x.Sysctls, r.string())
-		case 114:
-			x.CapDrop = append(x.CapDrop, r.string())
-		case 122:
-			x.CapAdd = append(x.CapAdd, r.string())
-		case 128:
-			x.NoNewPrivileges = r.varint() != 0
-		case 136:
-			x.PidsLimit = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *GuestOptions) shallow() *GuestOptions {
-	if x == nil {
-		return nil
-	}
-	return &GuestOptions{
-		Hostname:        x.Hostname,
-		DomainName:      x.DomainName,
-		ExtraHosts:      cloneList(x.ExtraHosts),
-		Dns:             cloneList(x.Dns),
-		DnsSearch:       cloneList(x.DnsSearch),
-		DnsOptions:      cloneList(x.DnsOptions),
-		Tmpfs:           cloneList(x.Tmpfs),
-		ReadOnly:        x.ReadOnly,
-		Ulimits:         cloneList(x.Ulimits),
-		ShmSizeBytes:    x.ShmSizeBytes,
-		Init:            x.Init,
-		Groups:          cloneList(x.Groups),
-		Sysctls:         cloneList(x.Sysctls),
-		CapDrop:         cloneList(x.CapDrop),
-		CapAdd:          cloneList(x.CapAdd),
-		NoNewPrivileges: x.NoNewPrivileges,
-		PidsLimit:       x.PidsLimit,
-		unknownFields:   cloneList(x.unknownFields),
-	}
-}
-
-func (x *GuestOptions) clone() *GuestOptions {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *GuestOptions) equal(y *GuestOptions) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.ExtraHosts) != len(y.ExtraHosts) {
-		return false
-	}
-	for i, v := range x.ExtraHosts {
-		if !(v == y.ExtraHosts[i]) {
-			return false
-		}
-	}
-	if len(x.Dns) != len(y.Dns) {
-		return false
-	}
-	for i, v := range x.Dns {
-		if !(v == y.Dns[i]) {
-			return false
-		}
-	}
-	if len(x.DnsSearch) != len(y.DnsSearch) {
-		return false
-	}
-	for i, v := range x.DnsSearch {
-		if !(v == y.DnsSearch[i]) {
-			return false
-		}
-	}
-	if len(x.DnsOptions) != len(y.DnsOptions) {
-		return false
-	}
-	for i, v := range x.DnsOptions {
-		if !(v == y.DnsOptions[i]) {
-			return false
-		}
-	}
-	if len(x.Tmpfs) != len(y.Tmpfs) {
-		return false
-	}
-	for i, v := range x.Tmpfs {
-		if !(v == y.Tmpfs[i]) {
-			return false
-		}
-	}
-	if len(x.Ulimits) != len(y.Ulimits) {
-		return false
-	}
-	for i, v := range x.Ulimits {
-		if !(v == y.Ulimits[i]) {
-			return false
-		}
-	}
-	if len(x.Groups) != len(y.Groups) {
-		return false
-	}
-	for i, v := range x.Groups {
-		if !(v == y.Groups[i]) {
-			return false
-		}
-	}
-	if len(x.Sysctls) != len(y.Sysctls) {
-		return false
-	}
-	for i, v := range x.Sysctls {
-		if !(v == y.Sysctls[i]) {
-			return false
-		}
-	}
-	if len(x.CapDrop) != len(y.CapDrop) {
-		return false
-	}
-	for i, v := range x.CapDrop {
-		if !(v == y.CapDrop[i]) {
-			return false
-		}
-	}
-	if len(x.CapAdd) != len(y.CapAdd) {
-		return false
-	}
-	for i, v := range x.CapAdd {
-		if !(v == y.CapAdd[i]) {
-			return false
-		}
-	}
-	return x.Hostname == y.Hostname &&
-		x.DomainName == y.DomainName &&
-		x.ReadOnly == y.ReadOnly &&
-		x.ShmSizeBytes == y.ShmSizeBytes &&
-		x.Init == y.Init &&
-		x.NoNewPrivileges == y.NoNewPrivileges &&
-		x.PidsLimit == y.PidsLimit &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *MountedFiles) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Source != nil {
-		n += 1 + protowire.SizeBytes(x.Source.sizeWire())
-	}
-	if len(x.MountPoint) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.MountPoint))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MountedFiles) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.MountPoint) > 0 {
-		i = putString(b, i, x.MountPoint)
-		i = putVarint(b, i, 18)
-	}
-	if x.Source != nil {
-		{
-			end := i
-			i = x.Source.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *MountedFiles) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Source == nil)
-			x.Source = readInto(new(Artifact), r.nested())
-		case 18:
-			x.MountPoint = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *MountedFiles) shallow() *MountedFiles {
-	if x == nil {
-		return nil
-	}
-	return &MountedFiles{
-		Source:        x.Source,
-		MountPoint:    x.MountPoint,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *MountedFiles) clone() *MountedFiles {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Source = x.Source.clone()
-	return x
-}
-
-func (x *MountedFiles) equal(y *MountedFiles) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Source.equal(y.Source) &&
-		x.MountPoint == y.MountPoint &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Disk) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	if x.Source != nil {
-		n += 1 + protowire.SizeBytes(x.Source.sizeWire())
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	if x.ReadOnly {
-		n += 1 + 1
-	}
-	if x.Limit != nil {
-		n += 2 + protowire.SizeBytes(x.Limit.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Disk) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Limit != nil {
-		{
-			end := i
-			i = x.Limit.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 1202)
-	}
-	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 32)
-	}
-	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 24)
-	}
-	if x.Source != nil {
-		{
-			end := i
-			i = x.Source.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Disk) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Name = r.string()
-		case 18:
-			r.require(x.Source == nil)
-			x.Source = readInto(new(Artifact), r.nested())
-		case 24:
-			x.SizeMib = uint64(r.varint())
-		case 32:
-			x.ReadOnly = r.varint() != 0
-		case 1202:
-			r.require(x.Limit == nil)
-			x.Limit = readInto(new(DiskLimit), r.nested())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Disk) shallow() *Disk {
-	if x == nil {
-		return nil
-	}
-	return &Disk{
-		Name:          x.Name,
-		Source:        x.Source,
-		SizeMib:       x.SizeMib,
-		ReadOnly:      x.ReadOnly,
-		Limit:         x.Limit,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Disk) clone() *Disk {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Source = x.Source.clone()
-	x.Limit = x.Limit.clone()
-	return x
-}
-
-func (x *Disk) equal(y *Disk) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
-		x.Source.equal(y.Source) &&
-		x.SizeMib == y.SizeMib &&
-		x.ReadOnly == y.ReadOnly &&
-		x.Limit.equal(y.Limit) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Process) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	for _, v := range x.Argv {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for k, v := range x.Env {
-		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
-		n += 1 + protowire.SizeBytes(e)
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Process) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Env) > 0 {
-		var few [8]string
-		for _, k := range backward(few[:0], x.Env) {
-			end := i
-			i = putString(b, i, x.Env[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 18)
-		}
-	}
-	for k := len(x.Argv) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Argv[k])
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Process) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Argv = append(x.Argv, r.string())
-		case 18:
-			r.mapEntry(&x.Env)
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Process) shallow() *Process {
-	if x == nil {
-		return nil
-	}
-	return &Process{
-		Argv:          cloneList(x.Argv),
-		Env:           x.Env,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Process) clone() *Process {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Env = cloneMap(x.Env)
-	return x
-}
-
-func (x *Process) equal(y *Process) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Argv) != len(y.Argv) {
-		return false
-	}
-	for i, v := range x.Argv {
-		if !(v == y.Argv[i]) {
-			return false
-		}
-	}
-	return equalMap(x.Env, y.Env) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Nixos) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	for _, v := range x.Networks {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Volumes {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Shares {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Modules {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.FlakeModules {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.Kernel != nil {
-		n += 1 + protowire.SizeBytes(x.Kernel.sizeWire())
-	}
-	if len(x.Init) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Init))
-	}
-	if x.VsockCid != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.VsockCid))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Nixos) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.VsockCid != 0 {
-		i = putVarint(b, i, uint64(x.VsockCid))
-		i = putVarint(b, i, 64)
-	}
-	if len(x.Init) > 0 {
-		i = putString(b, i, x.Init)
-		i = putVarint(b, i, 58)
-	}
-	if x.Kernel != nil {
-		{
-			end := i
-			i = x.Kernel.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 50)
-	}
-	for k := len(x.FlakeModules) - 1; k >= 0; k-- {
-		i = putString(b, i, x.FlakeModules[k])
-		i = putVarint(b, i, 42)
-	}
-	for k := len(x.Modules) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Modules[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 34)
-	}
-	for k := len(x.Shares) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Shares[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 26)
-	}
-	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	}
-	for k := len(x.Networks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Networks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Nixos) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Networks = append(x.Networks, readInto(new(Network), r.nested()))
-		case 18:
-			x.Volumes = append(x.Volumes, readInto(new(Volume), r.nested()))
-		case 26:
-			x.Shares = append(x.Shares, readInto(new(Share), r.nested()))
-		case 34:
-			x.Modules = append(x.Modules, readInto(new(NixosModule), r.nested()))
-		case 42:
-			x.FlakeModules = append(x.FlakeModules, r.string())
-		case 50:
-			r.require(x.Kernel == nil)
-			x.Kernel = readInto(new(Kernel), r.nested())
-		case 58:
-			x.Init = r.string()
-		case 64:
-			x.VsockCid = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Nixos) shallow() *Nixos {
-	if x == nil {
-		return nil
-	}
-	return &Nixos{
-		Networks:      cloneList(x.Networks),
-		Volumes:       cloneList(x.Volumes),
-		Shares:        cloneList(x.Shares),
-		Modules:       cloneList(x.Modules),
-		FlakeModules:  cloneList(x.FlakeModules),
-		Kernel:        x.Kernel,
-		Init:          x.Init,
-		VsockCid:      x.VsockCid,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Nixos) clone() *Nixos {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	for i, v := range x.Networks {
-		x.Networks[i] = v.clone()
-	}
-	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
-	}
-	for i, v := range x.Shares {
-		x.Shares[i] = v.clone()
-	}
-	for i, v := range x.Modules {
-		x.Modules[i] = v.clone()
-	}
-	x.Kernel = x.Kernel.clone()
-	return x
-}
-
-func (x *Nixos) equal(y *Nixos) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Networks) != len(y.Networks) {
-		return false
-	}
-	for i, v := range x.Networks {
-		if !(v.equal(y.Networks[i])) {
-			return false
-		}
-	}
-	if len(x.Volumes) != len(y.Volumes) {
-		return false
-	}
-	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
-			return false
-		}
-	}
-	if len(x.Shares) != len(y.Shares) {
-		return false
-	}
-	for i, v := range x.Shares {
-		if !(v.equal(y.Shares[i])) {
-			return false
-		}
-	}
-	if len(x.Modules) != len(y.Modules) {
-		return false
-	}
-	for i, v := range x.Modules {
-		if !(v.equal(y.Modules[i])) {
-			return false
-		}
-	}
-	if len(x.FlakeModules) != len(y.FlakeModules) {
-		return false
-	}
-	for i, v := range x.FlakeModules {
-		if !(v == y.FlakeModules[i]) {
-			return false
-		}
-	}
-	return x.Kernel.equal(y.Kernel) &&
-		x.Init == y.Init &&
-		x.VsockCid == y.VsockCid &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Network) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	switch o := x.Kind.(type) {
-	case *Network_Tap:
-		n += 1 + protowire.SizeBytes(o.Tap.sizeWire())
-	case *Network_User:
-		n += 1 + protowire.SizeBytes(o.User.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Network) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Kind.(type) {
-	case *Network_Tap:
-		{
-			end := i
-			i = o.Tap.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	case *Network_User:
-		{
-			end := i
-			i = o.User.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	}
-	return i
-}
-
-func (x *Network) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Kind == nil)
-			x.Kind = &Network_Tap{readInto(new(Tap), r.nested())}
-		case 18:
-			r.require(x.Kind == nil)
-			x.Kind = &Network_User{readInto(new(UserNetwork), r.nested())}
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Network) shallow() *Network {
-	if x == nil {
-		return nil
-	}
-	return &Network{
-		Kind:          x.Kind,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Network) clone() *Network {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	switch o := x.Kind.(type) {
-	case *Network_Tap:
-		x.Kind = &Network_Tap{o.Tap.clone()}
-	case *Network_User:
-		x.Kind = &Network_User{o.User.clone()}
-	}
-	return x
-}
-
-func (x *Network) equal(y *Network) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	switch o := x.Kind.(type) {
-	case *Network_Tap:
-		if p, ok := y.Kind.(*Network_Tap); !ok || !(o.Tap.equal(p.Tap)) {
-			return false
-		}
-	case *Network_User:
-		if p, ok := y.Kind.(*Network_User); !ok || !(o.User.equal(p.User)) {
-			return false
-		}
-	default:
-		if y.Kind != nil {
-			return false
-		}
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Tap) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Id) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Id))
-	}
-	if len(x.Bridge) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Bridge))
-	}
-	if len(x.Mac) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Mac))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Tap) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 26)
-	}
-	if len(x.Bridge) > 0 {
-		i = putString(b, i, x.Bridge)
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Id) > 0 {
-		i = putString(b, i, x.Id)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Tap) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Id = r.string()
-		case 18:
-			x.Bridge = r.string()
-		case 26:
-			x.Mac = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Tap) shallow() *Tap {
-	if x == nil {
-		return nil
-	}
-	return &Tap{
-		Id:            x.Id,
-		Bridge:        x.Bridge,
-		Mac:           x.Mac,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Tap) clone() *Tap {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *Tap) equal(y *Tap) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Id == y.Id &&
-		x.Bridge == y.Bridge &&
-		x.Mac == y.Mac &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *UserNetwork) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Mac) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Mac))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *UserNetwork) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *UserNetwork) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Mac = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *UserNetwork) shallow() *UserNetwork {
-	if x == nil {
-		return nil
-	}
-	return &UserNetwork{
-		Mac:           x.Mac,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *UserNetwork) clone() *UserNetwork {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *UserNetwork) equal(y *UserNetwork) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Mac == y.Mac &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Volume) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	switch o := x.Kind.(type) {
-	case *Volume_Root:
-		n += 1 + protowire.SizeBytes(o.Root.sizeWire())
-	case *Volume_Data:
-		n += 1 + protowire.SizeBytes(o.Data.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Volume) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Kind.(type) {
-	case *Volume_Root:
-		{
-			end := i
-			i = o.Root.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	case *Volume_Data:
-		{
-			end := i
-			i = o.Data.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	}
-	return i
-}
-
-func (x *Volume) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Kind == nil)
-			x.Kind = &Volume_Root{readInto(new(RootVolume), r.nested())}
-		case 18:
-			r.require(x.Kind == nil)
-			x.Kind = &Volume_Data{readInto(new(DataVolume), r.nested())}
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Volume) shallow() *Volume {
-	if x == nil {
-		return nil
-	}
-	return &Volume{
-		Kind:          x.Kind,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Volume) clone() *Volume {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	switch o := x.Kind.(type) {
-	case *Volume_Root:
-		x.Kind = &Volume_Root{o.Root.clone()}
-	case *Volume_Data:
-		x.Kind = &Volume_Data{o.Data.clone()}
-	}
-	return x
-}
-
-func (x *Volume) equal(y *Volume) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	switch o := x.Kind.(type) {
-	case *Volume_Root:
-		if p, ok := y.Kind.(*Volume_Root); !ok || !(o.Root.equal(p.Root)) {
-			return false
-		}
-	case *Volume_Data:
-		if p, ok := y.Kind.(*Volume_Data); !ok || !(o.Data.equal(p.Data)) {
-			return false
-		}
-	default:
-		if y.Kind != nil {
-			return false
-		}
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *RootVolume) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RootVolume) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *RootVolume) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 8:
-			x.SizeMib = uint64(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *RootVolume) shallow() *RootVolume {
-	if x == nil {
-		return nil
-	}
-	return &RootVolume{
-		SizeMib:       x.SizeMib,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *RootVolume) clone() *RootVolume {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *RootVolume) equal(y *RootVolume) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.SizeMib == y.SizeMib &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *DataVolume) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Path) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Path))
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	if x.ReadOnly {
-		n += 1 + 1
-	}
-	if len(x.MountPoint) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.MountPoint))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DataVolume) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.MountPoint) > 0 {
-		i = putString(b, i, x.MountPoint)
-		i = putVarint(b, i, 34)
-	}
-	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 24)
-	}
-	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Path) > 0 {
-		i = putString(b, i, x.Path)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *DataVolume) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Path = r.string()
-		case 16:
-			x.SizeMib = uint64(r.varint())
-		case 24:
-			x.ReadOnly = r.varint() != 0
-		case 34:
-			x.MountPoint = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *DataVolume) shallow() *DataVolume {
-	if x == nil {
-		return nil
-	}
-	return &DataVolume{
-		Path:          x.Path,
-		SizeMib:       x.SizeMib,
-		ReadOnly:      x.ReadOnly,
-		MountPoint:    x.MountPoint,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *DataVolume) clone() *DataVolume {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *DataVolume) equal(y *DataVolume) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Path == y.Path &&
-		x.SizeMib == y.SizeMib &&
-		x.ReadOnly == y.ReadOnly &&
-		x.MountPoint == y.MountPoint &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Share) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Tag) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Tag))
-	}
-	if len(x.Source) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Source))
-	}
-	if len(x.MountPoint) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.MountPoint))
-	}
-	if x.ReadOnly {
-		n += 1 + 1
-	}
-	if len(x.User) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.User))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Share) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.User) > 0 {
-		i = putString(b, i, x.User)
-		i = putVarint(b, i, 482)
-	}
-	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 32)
-	}
-	if len(x.MountPoint) > 0 {
-		i = putString(b, i, x.MountPoint)
-		i = putVarint(b, i, 26)
-	}
-	if len(x.Source) > 0 {
-		i = putString(b, i, x.Source)
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Tag) > 0 {
-		i = putString(b, i, x.Tag)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Share) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Tag = r.string()
-		case 18:
-			x.Source = r.string()
-		case 26:
-			x.MountPoint = r.string()
-		case 32:
-			x.ReadOnly = r.varint() != 0
-		case 482:
-			x.User = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Share) shallow() *Share {
-	if x == nil {
-		return nil
-	}
-	return &Share{
-		Tag:           x.Tag,
-		Source:        x.Source,
-		MountPoint:    x.MountPoint,
-		ReadOnly:      x.ReadOnly,
-		User:          x.User,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Share) clone() *Share {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *Share) equal(y *Share) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Tag == y.Tag &&
-		x.Source == y.Source &&
-		x.MountPoint == y.MountPoint &&
-		x.ReadOnly == y.ReadOnly &&
-		x.User == y.User &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *NixosModule) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	switch o := x.Source.(type) {
-	case *NixosModule_Inline:
-		n += 1 + protowire.SizeBytes(len(o.Inline))
-	case *NixosModule_File:
-		n += 1 + protowire.SizeBytes(o.File.sizeWire())
-	case *NixosModule_FlakePart:
-		n += 1 + protowire.SizeBytes(len(o.FlakePart))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *NixosModule) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Source.(type) {
-	case *NixosModule_Inline:
-		i = putString(b, i, o.Inline)
-		i = putVarint(b, i, 10)
-	case *NixosModule_File:
-		{
-			end := i
-			i = o.File.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	case *NixosModule_FlakePart:
-		i = putString(b, i, o.FlakePart)
-		i = putVarint(b, i, 26)
-	}
-	return i
-}
-
-func (x *NixosModule) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Source == nil)
-			x.Source = &NixosModule_Inline{r.string()}
-		case 18:
-			r.require(x.Source == nil)
-			x.Source = &NixosModule_File{readInto(new(Artifact), r.nested())}
-		case 26:
-			r.require(x.Source == nil)
-			x.Source = &NixosModule_FlakePart{r.string()}
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *NixosModule) shallow() *NixosModule {
-	if x == nil {
-		return nil
-	}
-	return &NixosModule{
-		Source:        x.Source,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *NixosModule) clone() *NixosModule {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	switch o := x.Source.(type) {
-	case *NixosModule_Inline:
-		x.Source = &NixosModule_Inline{o.Inline}
-	case *NixosModule_File:
-		x.Source = &NixosModule_File{o.File.clone()}
-	case *NixosModule_FlakePart:
-		x.Source = &NixosModule_FlakePart{o.FlakePart}
-	}
-	return x
-}
-
-func (x *NixosModule) equal(y *NixosModule) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	switch o := x.Source.(type) {
-	case *NixosModule_Inline:
-		if p, ok := y.Source.(*NixosModule_Inline); !ok || !(o.Inline == p.Inline) {
-			return false
-		}
-	case *NixosModule_File:
-		if p, ok := y.Source.(*NixosModule_File); !ok || !(o.File.equal(p.File)) {
-			return false
-		}
-	case *NixosModule_FlakePart:
-		if p, ok := y.Source.(*NixosModule_FlakePart); !ok || !(o.FlakePart == p.FlakePart) {
-			return false
-		}
-	default:
-		if y.Source != nil {
-			return false
-		}
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Kernel) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Package) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Package))
-	}
-	for _, v := range x.Params {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Kernel) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	for k := len(x.Params) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Params[k])
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Package) > 0 {
-		i = putString(b, i, x.Package)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Kernel) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Package = r.string()
-		case 18:
-			x.Params = append(x.Params, r.string())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Kernel) shallow() *Kernel {
-	if x == nil {
-		return nil
-	}
-	return &Kernel{
-		Package:       x.Package,
-		Params:        cloneList(x.Params),
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Kernel) clone() *Kernel {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *Kernel) equal(y *Kernel) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Params) != len(y.Params) {
-		return false
-	}
-	for i, v := range x.Params {
-		if !(v == y.Params[i]) {
-			return false
-		}
-	}
-	return x.Package == y.Package &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Flake) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Attribute) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Attribute))
-	}
-	if len(x.StorePath) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.StorePath))
-	}
-	if x.Config != nil {
-		n += 1 + protowire.SizeBytes(x.Config.sizeWire())
-	}
-	switch o := x.From.(type) {
-	case *Flake_Ref:
-		n += 1 + protowire.SizeBytes(len(o.Ref))
-	case *Flake_Packed:
-		n += 1 + protowire.SizeBytes(o.Packed.sizeWire())
-	case *Flake_Closure:
-		n += 1 + protowire.SizeBytes(o.Closure.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Flake) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.From.(type) {
-	case *Flake_Ref:
-		i = putString(b, i, o.Ref)
-		i = putVarint(b, i, 10)
-	case *Flake_Packed:
-		{
-			end := i
-			i = o.Packed.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	case *Flake_Closure:
-		{
-			end := i
-			i = o.Closure.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 34)
-	}
-	if x.Config != nil {
-		{
-			end := i
-			i = x.Config.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 50)
-	}
-	if len(x.StorePath) > 0 {
-		i = putString(b, i, x.StorePath)
-		i = putVarint(b, i, 42)
-	}
-	if len(x.Attribute) > 0 {
-		i = putString(b, i, x.Attribute)
-		i = putVarint(b, i, 26)
-	}
-	return i
-}
-
-func (x *Flake) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.From == nil)
-			x.From = &Flake_Ref{r.string()}
-		case 18:
-			r.require(x.From == nil)
-			x.From = &Flake_Packed{readInto(new(Artifact), r.nested())}
-		case 34:
-			r.require(x.From == nil)
-			x.From = &Flake_Closure{readInto(new(Artifact), r.nested())}
-		case 26:
-			x.Attribute = r.string()
-		case 42:
-			x.StorePath = r.string()
-		case 50:
-			r.require(x.Config == nil)
-			x.Config = readInto(new(MicrovmConfig), r.nested())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Flake) shallow() *Flake {
-	if x == nil {
-		return nil
-	}
-	return &Flake{
-		Attribute:     x.Attribute,
-		StorePath:     x.StorePath,
-		Config:        x.Config,
-		From:          x.From,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Flake) clone() *Flake {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Config = x.Config.clone()
-	switch o := x.From.(type) {
-	case *Flake_Ref:
-		x.From = &Flake_Ref{o.Ref}
-	case *Flake_Packed:
-		x.From = &Flake_Packed{o.Packed.clone()}
-	case *Flake_Closure:
-		x.From = &Flake_Closure{o.Closure.clone()}
-	}
-	return x
-}
-
-func (x *Flake) equal(y *Flake) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	switch o := x.From.(type) {
-	case *Flake_Ref:
-		if p, ok := y.From.(*Flake_Ref); !ok || !(o.Ref == p.Ref) {
-			return false
-		}
-	case *Flake_Packed:
-		if p, ok := y.From.(*Flake_Packed); !ok || !(o.Packed.equal(p.Packed)) {
-			return false
-		}
-	case *Flake_Closure:
-		if p, ok := y.From.(*Flake_Closure); !ok || !(o.Closure.equal(p.Closure)) {
-			return false
-		}
-	default:
-		if y.From != nil {
-			return false
-		}
-	}
-	return x.Attribute == y.Attribute &&
-		x.StorePath == y.StorePath &&
-		x.Config.equal(y.Config) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *MicrovmConfig) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Hypervisor != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
-	}
-	if x.Vcpus != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Vcpus))
-	}
-	if x.MemoryMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.MemoryMib))
-	}
-	if x.DiskMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.DiskMib))
-	}
-	for _, v := range x.HostPaths {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.HostInterfaces {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.PciDevices {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.Ports {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.HostVolumes {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.HasInterfaces {
-		n += 1 + 1
-	}
-	for _, v := range x.HostLinks {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.NeedsBridgeHelper {
-		n += 1 + 1
-	}
-	for _, v := range x.Volumes {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.OtherStorage {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.Stateless {
-		n += 2 + 1
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MicrovmConfig) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Stateless {
-		i = putBool(b, i, x.Stateless)
-		i = putVarint(b, i, 160)
-	}
-	for k := len(x.OtherStorage) - 1; k >= 0; k-- {
-		i = putString(b, i, x.OtherStorage[k])
-		i = putVarint(b, i, 114)
-	}
-	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 106)
-	}
-	if x.NeedsBridgeHelper {
-		i = putBool(b, i, x.NeedsBridgeHelper)
-		i = putVarint(b, i, 96)
-	}
-	for k := len(x.HostLinks) - 1; k >= 0; k-- {
-		i = putString(b, i, x.HostLinks[k])
-		i = putVarint(b, i, 90)
-	}
-	if x.HasInterfaces {
-		i = putBool(b, i, x.HasInterfaces)
-		i = putVarint(b, i, 80)
-	}
-	for k := len(x.HostVolumes) - 1; k >= 0; k-- {
-		i = putString(b, i, x.HostVolumes[k])
-		i = putVarint(b, i, 74)
-	}
-	for k := len(x.Ports) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Ports[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 66)
-	}
-	for k := len(x.PciDevices) - 1; k >= 0; k-- {
-		i = putString(b, i, x.PciDevices[k])
-		i = putVarint(b, i, 58)
-	}
-	for k := len(x.HostInterfaces) - 1; k >= 0; k-- {
-		i = putString(b, i, x.HostInterfaces[k])
-		i = putVarint(b, i, 50)
-	}
-	for k := len(x.HostPaths) - 1; k >= 0; k-- {
-		i = putString(b, i, x.HostPaths[k])
-		i = putVarint(b, i, 42)
-	}
-	if x.DiskMib != 0 {
-		i = putVarint(b, i, uint64(x.DiskMib))
-		i = putVarint(b, i, 32)
-	}
-	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 24)
-	}
-	if x.Vcpus != 0 {
-		i = putVarint(b, i, uint64(x.Vcpus))
-		i = putVarint(b, i, 16)
-	}
-	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *MicrovmConfig) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 8:
-			x.Hypervisor = Hypervisor(r.varint())
-		case 16:
-			x.Vcpus = uint32(r.varint())
-		case 24:
-			x.MemoryMib = uint64(r.varint())
-		case 32:
-			x.DiskMib = uint64(r.varint())
-		case 42:
-			x.HostPaths = append(x.HostPaths, r.string())
-		case 50:
-			x.HostInterfaces = append(x.HostInterfaces, r.string())
-		case 58:
-			x.PciDevices = append(x.PciDevices, r.string())
-		case 160:
-			x.Stateless = r.varint() != 0
-		case 66:
-			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
-		case 74:
-			x.HostVolumes = append(x.HostVolumes, r.string())
-		case 80:
-			x.HasInterfaces = r.varint() != 0
-		case 90:
-			x.HostLinks = append(x.HostLinks, r.string())
-		case 96:
-			x.NeedsBridgeHelper = r.varint() != 0
-		case 106:
-			x.Volumes = append(x.Volumes, readInto(new(MicrovmVolume), r.nested()))
-		case 114:
-			x.OtherStorage = append(x.OtherStorage, r.string())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *MicrovmConfig) shallow() *MicrovmConfig {
-	if x == nil {
-		return nil
-	}
-	return &MicrovmConfig{
-		Hypervisor:        x.Hypervisor,
-		Vcpus:             x.Vcpus,
-		MemoryMib:         x.MemoryMib,
-		DiskMib:           x.DiskMib,
-		HostPaths:         cloneList(x.HostPaths),
-		HostInterfaces:    cloneList(x.HostInterfaces),
-		PciDevices:        cloneList(x.PciDevices),
-		Ports:             cloneList(x.Ports),
-		HostVolumes:       cloneList(x.HostVolumes),
-		HasInterfaces:     x.HasInterfaces,
-		HostLinks:         cloneList(x.HostLinks),
-		NeedsBridgeHelper: x.NeedsBridgeHelper,
-		Volumes:           cloneList(x.Volumes),
-		OtherStorage:      cloneList(x.OtherStorage),
-		Stateless:         x.Stateless,
-		unknownFields:     cloneList(x.unknownFields),
-	}
-}
-
-func (x *MicrovmConfig) clone() *MicrovmConfig {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	for i, v := range x.Ports {
-		x.Ports[i] = v.clone()
-	}
-	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
-	}
-	return x
-}
-
-func (x *MicrovmConfig) equal(y *MicrovmConfig) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.HostPaths) != len(y.HostPaths) {
-		return false
-	}
-	for i, v := range x.HostPaths {
-		if !(v == y.HostPaths[i]) {
-			return false
-		}
-	}
-	if len(x.HostInterfaces) != len(y.HostInterfaces) {
-		return false
-	}
-	for i, v := range x.HostInterfaces {
-		if !(v == y.HostInterfaces[i]) {
-			return false
-		}
-	}
-	if len(x.PciDevices) != len(y.PciDevices) {
-		return false
-	}
-	for i, v := range x.PciDevices {
-		if !(v == y.PciDevices[i]) {
-			return false
-		}
-	}
-	if len(x.Ports) != len(y.Ports) {
-		return false
-	}
-	for i, v := range x.Ports {
-		if !(v.equal(y.Ports[i])) {
-			return false
-		}
-	}
-	if len(x.HostVolumes) != len(y.HostVolumes) {
-		return false
-	}
-	for i, v := range x.HostVolumes {
-		if !(v == y.HostVolumes[i]) {
-			return false
-		}
-	}
-	if len(x.HostLinks) != len(y.HostLinks) {
-		return false
-	}
-	for i, v := range x.HostLinks {
-		if !(v == y.HostLinks[i]) {
-			return false
-		}
-	}
-	if len(x.Volumes) != len(y.Volumes) {
-		return false
-	}
-	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
-			return false
-		}
-	}
-	if len(x.OtherStorage) != len(y.OtherStorage) {
-		return false
-	}
-	for i, v := range x.OtherStorage {
-		if !(v == y.OtherStorage[i]) {
-			return false
-		}
-	}
-	return x.Hypervisor == y.Hypervisor &&
-		x.Vcpus == y.Vcpus &&
-		x.MemoryMib == y.MemoryMib &&
-		x.DiskMib == y.DiskMib &&
-		x.HasInterfaces == y.HasInterfaces &&
-		x.NeedsBridgeHelper == y.NeedsBridgeHelper &&
-		x.Stateless == y.Stateless &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *MicrovmVolume) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Image) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Image))
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MicrovmVolume) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Image) > 0 {
-		i = putString(b, i, x.Image)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *MicrovmVolume) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Image = r.string()
-		case 16:
-			x.SizeMib = uint64(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *MicrovmVolume) shallow() *MicrovmVolume {
-	if x == nil {
-		return nil
-	}
-	return &MicrovmVolume{
-		Image:         x.Image,
-		SizeMib:       x.SizeMib,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *MicrovmVolume) clone() *MicrovmVolume {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *MicrovmVolume) equal(y *MicrovmVolume) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Image == y.Image &&
-		x.SizeMib == y.SizeMib &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *VMSpec) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Hypervisor != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
-	}
-	if x.Vcpus != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Vcpus))
-	}
-	if x.MemoryMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.MemoryMib))
-	}
-	if x.Restart != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Restart))
-	}
-	if x.OnHostLoss != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.OnHostLoss))
-	}
-	for k, v := range x.Labels {
-		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
-		n += 1 + protowire.SizeBytes(e)
-	}
-	for k, v := range x.Require {
-		e := 2 + protowire.SizeBytes(len(k)) + protowire.SizeBytes(len(v))
-		n += 1 + protowire.SizeBytes(e)
-	}
-	if x.LeaseMs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.LeaseMs))
-	}
-	if x.StopGraceMs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.StopGraceMs))
-	}
-	if x.Priority != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Priority))
-	}
-	if x.OnUpdate != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.OnUpdate))
-	}
-	if x.Prebuild != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.Prebuild))
-	}
-	if x.Health != nil {
-		n += 2 + protowire.SizeBytes(x.Health.sizeWire())
-	}
-	for _, v := range x.Networks {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Devices {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Volumes {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	if x.Machine != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.Machine))
-	}
-	if x.Template != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.Template))
-	}
-	for _, v := range x.Shares {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	if x.DeleteAfterEnd {
-		n += 2 + 1
-	}
-	if x.Copies != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.Copies))
-	}
-	if x.MaxRestarts != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.MaxRestarts))
-	}
-	if x.CpuShares != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.CpuShares))
-	}
-	for _, v := range x.Secrets {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
-	}
-	if len(x.Service) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.Service))
-	}
-	switch o := x.Source.(type) {
-	case *VMSpec_Image:
-		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
-	case *VMSpec_Process:
-		n += 1 + protowire.SizeBytes(o.Process.sizeWire())
-	case *VMSpec_Nixos:
-		n += 1 + protowire.SizeBytes(o.Nixos.sizeWire())
-	case *VMSpec_Flake:
-		n += 1 + protowire.SizeBytes(o.Flake.sizeWire())
-	case *VMSpec_Container:
-		n += 2 + protowire.SizeBytes(o.Container.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VMSpec) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Source.(type) {
-	case *VMSpec_Image:
-		{
-			end := i
-			i = o.Image.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 34)
-	case *VMSpec_Process:
-		{
-			end := i
-			i = o.Process.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 42)
-	case *VMSpec_Nixos:
-		{
-			end := i
-			i = o.Nixos.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 106)
-	case *VMSpec_Flake:
-		{
-			end := i
-			i = o.Flake.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 114)
-	case *VMSpec_Container:
-		{
-			end := i
-			i = o.Container.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 2002)
-	}
-	if len(x.Service) > 0 {
-		i = putString(b, i, x.Service)
-		i = putVarint(b, i, 5682)
-	}
-	for k := len(x.Secrets) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Secrets[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 5522)
-	}
-	if x.CpuShares != 0 {
-		i = putVarint(b, i, uint64(x.CpuShares))
-		i = putVarint(b, i, 3360)
-	}
-	if x.MaxRestarts != 0 {
-		i = putVarint(b, i, uint64(x.MaxRestarts))
-		i = putVarint(b, i, 3280)
-	}
-	if x.Copies != 0 {
-		i = putVarint(b, i, uint64(x.Copies))
-		i = putVarint(b, i, 3040)
-	}
-	if x.DeleteAfterEnd {
-		i = putBool(b, i, x.DeleteAfterEnd)
-		i = putVarint(b, i, 2080)
-	}
-	for k := len(x.Shares) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Shares[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 1522)
-	}
-	if x.Template != 0 {
-		i = putVarint(b, i, uint64(x.Template))
-		i = putVarint(b, i, 1440)
-	}
-	if x.Machine != 0 {
-		i = putVarint(b, i, uint64(x.Machine))
-		i = putVarint(b, i, 1360)
-	}
-	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 962)
-	}
-	for k := len(x.Devices) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Devices[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 722)
-	}
-	for k := len(x.Networks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Networks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 642)
-	}
-	if x.Health != nil {
-		{
-			end := i
-			i = x.Health.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 482)
-	}
-	if x.Prebuild != 0 {
-		i = putVarint(b, i, uint64(x.Prebuild))
-		i = putVarint(b, i, 128)
-	}
-	if x.OnUpdate != 0 {
-		i = putVarint(b, i, uint64(x.OnUpdate))
-		i = putVarint(b, i, 120)
-	}
-	if x.Priority != 0 {
-		i = putVarint(b, i, uint64(x.Priority))
-		i = putVarint(b, i, 96)
-	}
-	if x.StopGraceMs != 0 {
-		i = putVarint(b, i, uint64(x.StopGraceMs))
-		i = putVarint(b, i, 88)
-	}
-	if x.LeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LeaseMs))
-		i = putVarint(b, i, 80)
-	}
-	if len(x.Require) > 0 {
-		var few [8]string
-		for _, k := range backward(few[:0], x.Require) {
-			end := i
-			i = putString(b, i, x.Require[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 74)
-		}
-	}
-	if len(x.Labels) > 0 {
-		var few [8]string
-		for _, k := range backward(few[:0], x.Labels) {
-			end := i
-			i = putString(b, i, x.Labels[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 66)
-		}
-	}
-	if x.OnHostLoss != 0 {
-		i = putVarint(b, i, uint64(x.OnHostLoss))
-		i = putVarint(b, i, 56)
-	}
-	if x.Restart != 0 {
-		i = putVarint(b, i, uint64(x.Restart))
-		i = putVarint(b, i, 48)
-	}
-	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 24)
-	}
-	if x.Vcpus != 0 {
-		i = putVarint(b, i, uint64(x.Vcpus))
-		i = putVarint(b, i, 16)
-	}
-	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *VMSpec) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 8:
-			x.Hypervisor = Hypervisor(r.varint())
-		case 16:
-			x.Vcpus = uint32(r.varint())
-		case 24:
-			x.MemoryMib = uint64(r.varint())
-		case 34:
-			r.require(x.Source == nil)
-			x.Source = &VMSpec_Image{readInto(new(Image), r.nested())}
-		case 42:
-			r.require(x.Source == nil)
-			x.Source = &VMSpec_Process{readInto(new(Process), r.nested())}
-		case 106:
-			r.require(x.Source == nil)
-			x.Source = &VMSpec_Nixos{readInto(new(Nixos), r.nested())}
-		case 114:
-			r.require(x.Source == nil)
-			x.Source = &VMSpec_Flake{readInto(new(Flake), r.nested())}
-		case 2002:
-			r.require(x.Source == nil)
-			x.Source = &VMSpec_Container{readInto(new(ContainerImage), r.nested())}
-		case 48:
-			x.Restart = RestartPolicy(r.varint())
-		case 56:
-			x.OnHostLoss = OnHostLoss(r.varint())
-		case 66:
-			r.mapEntry(&x.Labels)
-		case 74:
-			r.mapEntry(&x.Require)
-		case 80:
-			x.LeaseMs = uint32(r.varint())
-		case 88:
-			x.StopGraceMs = uint32(r.varint())
-		case 96:
-			x.Priority = int32(r.varint())
-		case 120:
-			x.OnUpdate = OnUpdate(r.varint())
-		case 128:
-			x.Prebuild = uint32(r.varint())
-		case 482:
-			r.require(x.Health == nil)
-			x.Health = readInto(new(Health), r.nested())
-		case 642:
-			x.Networks = append(x.Networks, readInto(new(Interface), r.nested()))
-		case 722:
-			x.Devices = append(x.Devices, readInto(new(DeviceRequest), r.nested()))
-		case 962:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeMount), r.nested()))
-		case 1360:
-			x.Machine = Machine(r.varint())
-		case 1440:
-			x.Template = TemplateUse(r.varint())
-		case 1522:
-			x.Shares = append(x.Shares, readInto(new(Share), r.nested()))
-		case 2080:
-			x.DeleteAfterEnd = r.varint() != 0
-		case 3040:
-			x.Copies = uint32(r.varint())
-		case 3280:
-			x.MaxRestarts = uint32(r.varint())
-		case 3360:
-			x.CpuShares = uint32(r.varint())
-		case 5522:
-			x.Secrets = append(x.Secrets, readInto(new(SecretMount), r.nested()))
-		case 5682:
-			x.Service = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *VMSpec) shallow() *VMSpec {
-	if x == nil {
-		return nil
-	}
-	return &VMSpec{
-		Hypervisor:     x.Hypervisor,
-		Vcpus:          x.Vcpus,
-		MemoryMib:      x.MemoryMib,
-		Restart:        x.Restart,
-		OnHostLoss:     x.OnHostLoss,
-		Labels:         x.Labels,
-		Require:        x.Require,
-		LeaseMs:        x.LeaseMs,
-		StopGraceMs:    x.StopGraceMs,
-		Priority:       x.Priority,
-		OnUpdate:       x.OnUpdate,
-		Prebuild:       x.Prebuild,
-		Health:         x.Health,
-		Networks:       cloneList(x.Networks),
-		Devices:        cloneList(x.Devices),
-		Volumes:        cloneList(x.Volumes),
-		Machine:        x.Machine,
-		Template:       x.Template,
-		Shares:         cloneList(x.Shares),
-		DeleteAfterEnd: x.DeleteAfterEnd,
-		Copies:         x.Copies,
-		MaxRestarts:    x.MaxRestarts,
-		CpuShares:      x.CpuShares,
-		Secrets:        cloneList(x.Secrets),
-		Service:        x.Service,
-		Source:         x.Source,
-		unknownFields:  cloneList(x.unknownFields),
-	}
-}
-
-func (x *VMSpec) clone() *VMSpec {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Labels = cloneMap(x.Labels)
-	x.Require = cloneMap(x.Require)
-	x.Health = x.Health.clone()
-	for i, v := range x.Networks {
-		x.Networks[i] = v.clone()
-	}
-	for i, v := range x.Devices {
-		x.Devices[i] = v.clone()
-	}
-	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
-	}
-	for i, v := range x.Shares {
-		x.Shares[i] = v.clone()
-	}
-	for i, v := range x.Secrets {
-		x.Secrets[i] = v.clone()
-	}
-	switch o := x.Source.(type) {
-	case *VMSpec_Image:
-		x.Source = &VMSpec_Image{o.Image.clone()}
-	case *VMSpec_Process:
-		x.Source = &VMSpec_Process{o.Process.clone()}
-	case *VMSpec_Nixos:
-		x.Source = &VMSpec_Nixos{o.Nixos.clone()}
-	case *VMSpec_Flake:
-		x.Source = &VMSpec_Flake{o.Flake.clone()}
-	case *VMSpec_Container:
-		x.Source = &VMSpec_Container{o.Container.clone()}
-	}
-	return x
-}
-
-func (x *VMSpec) equal(y *VMSpec) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Networks) != len(y.Networks) {
-		return false
-	}
-	for i, v := range x.Networks {
-		if !(v.equal(y.Networks[i])) {
-			return false
-		}
-	}
-	if len(x.Devices) != len(y.Devices) {
-		return false
-	}
-	for i, v := range x.Devices {
-		if !(v.equal(y.Devices[i])) {
-			return false
-		}
-	}
-	if len(x.Volumes) != len(y.Volumes) {
-		return false
-	}
-	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
-			return false
-		}
-	}
-	if len(x.Shares) != len(y.Shares) {
-		return false
-	}
-	for i, v := range x.Shares {
-		if !(v.equal(y.Shares[i])) {
-			return false
-		}
-	}
-	if len(x.Secrets) != len(y.Secrets) {
-		return false
-	}
-	for i, v := range x.Secrets {
-		if !(v.equal(y.Secrets[i])) {
-			return false
-		}
-	}
-	switch o := x.Source.(type) {
-	case *VMSpec_Image:
-		if p, ok := y.Source.(*VMSpec_Image); !ok || !(o.Image.equal(p.Image)) {
-			return false
-		}
-	case *VMSpec_Process:
-		if p, ok := y.Source.(*VMSpec_Process); !ok || !(o.Process.equal(p.Process)) {
-			return false
-		}
-	case *VMSpec_Nixos:
-		if p, ok := y.Source.(*VMSpec_Nixos); !ok || !(o.Nixos.equal(p.Nixos)) {
-			return false
-		}
-	case *VMSpec_Flake:
-		if p, ok := y.Source.(*VMSpec_Flake); !ok || !(o.Flake.equal(p.Flake)) {
-			return false
-		}
-	case *VMSpec_Container:
-		if p, ok := y.Source.(*VMSpec_Container); !ok || !(o.Container.equal(p.Container)) {
-			return false
-		}
-	default:
-		if y.Source != nil {
-			return false
-		}
-	}
-	return x.Hypervisor == y.Hypervisor &&
-		x.Vcpus == y.Vcpus &&
-		x.MemoryMib == y.MemoryMib &&
-		x.Restart == y.Restart &&
-		x.OnHostLoss == y.OnHostLoss &&
-		equalMap(x.Labels, y.Labels) &&
-		equalMap(x.Require, y.Require) &&
-		x.LeaseMs == y.LeaseMs &&
-		x.StopGraceMs == y.StopGraceMs &&
-		x.Priority == y.Priority &&
-		x.OnUpdate == y.OnUpdate &&
-		x.Prebuild == y.Prebuild &&
-		x.Health.equal(y.Health) &&
-		x.Machine == y.Machine &&
-		x.Template == y.Template &&
-		x.DeleteAfterEnd == y.DeleteAfterEnd &&
-		x.Copies == y.Copies &&
-		x.MaxRestarts == y.MaxRestarts &&
-		x.CpuShares == y.CpuShares &&
-		x.Service == y.Service &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *SecretMount) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Secret) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Secret))
-	}
-	if len(x.Path) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Path))
-	}
-	if len(x.Variable) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Variable))
-	}
-	if x.Uid != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Uid))
-	}
-	if x.Gid != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Gid))
-	}
-	if len(x.Mode) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Mode))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SecretMount) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Mode) > 0 {
-		i = putString(b, i, x.Mode)
-		i = putVarint(b, i, 50)
-	}
-	if x.Gid != 0 {
-		i = putVarint(b, i, uint64(x.Gid))
-		i = putVarint(b, i, 40)
-	}
-	if x.Uid != 0 {
-		i = putVarint(b, i, uint64(x.Uid))
-		i = putVarint(b, i, 32)
-	}
-	if len(x.Variable) > 0 {
-		i = putString(b, i, x.Variable)
-		i = putVarint(b, i, 26)
-	}
-	if len(x.Path) > 0 {
-		i = putString(b, i, x.Path)
-		i = putVarint(b, i, 18)
-	}
-	if len(x.Secret) > 0 {
-		i = putString(b, i, x.Secret)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *SecretMount) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Secret = r.string()
-		case 18:
-			x.Path = r.string()
-		case 26:
-			x.Variable = r.string()
-		case 32:
-			x.Uid = uint32(r.varint())
-		case 40:
-			x.Gid = uint32(r.varint())
-		case 50:
-			x.Mode = r.string()
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *SecretMount) shallow() *SecretMount {
-	if x == nil {
-		return nil
-	}
-	return &SecretMount{
-		Secret:        x.Secret,
-		Path:          x.Path,
-		Variable:      x.Variable,
-		Uid:           x.Uid,
-		Gid:           x.Gid,
-		Mode:          x.Mode,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *SecretMount) clone() *SecretMount {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *SecretMount) equal(y *SecretMount) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Secret == y.Secret &&
-		x.Path == y.Path &&
-		x.Variable == y.Variable &&
-		x.Uid == y.Uid &&
-		x.Gid == y.Gid &&
-		x.Mode == y.Mode &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *DeviceRequest) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Kind) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Kind))
-	}
-	if x.Count != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Count))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DeviceRequest) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Count != 0 {
-		i = putVarint(b, i, uint64(x.Count))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Kind) > 0 {
-		i = putString(b, i, x.Kind)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *DeviceRequest) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Kind = r.string()
-		case 16:
-			x.Count = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *DeviceRequest) shallow() *DeviceRequest {
-	if x == nil {
-		return nil
-	}
-	return &DeviceRequest{
-		Kind:          x.Kind,
-		Count:         x.Count,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *DeviceRequest) clone() *DeviceRequest {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *DeviceRequest) equal(y *DeviceRequest) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Kind == y.Kind &&
-		x.Count == y.Count &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Device) sizeWire() (n int) {
+func (x *Device) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3465,195 +24,64 @@ func (x *Device) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Device) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Device) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Kind) > 0 {
-		i = putString(b, i, x.Kind)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Kind)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Device) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Device) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 18:
-			x.Kind = r.string()
+			x.Kind = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Device) shallow() *Device {
+func (x *Device) ShallowCopy() *Device {
 	if x == nil {
 		return nil
 	}
 	return &Device{
 		Address:       x.Address,
 		Kind:          x.Kind,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Device) clone() *Device {
-	if x = x.shallow(); x == nil {
+func (x *Device) DeepCopy() *Device {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Device) equal(y *Device) bool {
+func (x *Device) EqualTo(y *Device) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Address == y.Address &&
 		x.Kind == y.Kind &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeMount) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Volume) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Volume))
-	}
-	if x.ReadOnly {
-		n += 1 + 1
-	}
-	if len(x.Disk) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Disk))
-	}
-	if x.Limit != nil {
-		n += 2 + protowire.SizeBytes(x.Limit.sizeWire())
-	}
-	if len(x.MountPoint) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.MountPoint))
-	}
-	if x.Own {
-		n += 2 + 1
-	}
-	if x.NoCopy {
-		n += 2 + 1
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeMount) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.NoCopy {
-		i = putBool(b, i, x.NoCopy)
-		i = putVarint(b, i, 3360)
-	}
-	if x.Own {
-		i = putBool(b, i, x.Own)
-		i = putVarint(b, i, 3040)
-	}
-	if len(x.MountPoint) > 0 {
-		i = putString(b, i, x.MountPoint)
-		i = putVarint(b, i, 2002)
-	}
-	if x.Limit != nil {
-		{
-			end := i
-			i = x.Limit.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 1202)
-	}
-	if len(x.Disk) > 0 {
-		i = putString(b, i, x.Disk)
-		i = putVarint(b, i, 26)
-	}
-	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Volume) > 0 {
-		i = putString(b, i, x.Volume)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *VolumeMount) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Volume = r.string()
-		case 16:
-			x.ReadOnly = r.varint() != 0
-		case 26:
-			x.Disk = r.string()
-		case 1202:
-			r.require(x.Limit == nil)
-			x.Limit = readInto(new(DiskLimit), r.nested())
-		case 2002:
-			x.MountPoint = r.string()
-		case 3040:
-			x.Own = r.varint() != 0
-		case 3360:
-			x.NoCopy = r.varint() != 0
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *VolumeMount) shallow() *VolumeMount {
-	if x == nil {
-		return nil
-	}
-	return &VolumeMount{
-		Volume:        x.Volume,
-		ReadOnly:      x.ReadOnly,
-		Disk:          x.Disk,
-		Limit:         x.Limit,
-		MountPoint:    x.MountPoint,
-		Own:           x.Own,
-		NoCopy:        x.NoCopy,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *VolumeMount) clone() *VolumeMount {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	x.Limit = x.Limit.clone()
-	return x
-}
-
-func (x *VolumeMount) equal(y *VolumeMount) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Volume == y.Volume &&
-		x.ReadOnly == y.ReadOnly &&
-		x.Disk == y.Disk &&
-		x.Limit.equal(y.Limit) &&
-		x.MountPoint == y.MountPoint &&
-		x.Own == y.Own &&
-		x.NoCopy == y.NoCopy &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *VolumeHold) sizeWire() (n int) {
+func (x *VolumeHold) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -3675,55 +103,55 @@ func (x *VolumeHold) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeHold) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeHold) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.AddedAfterGeneration != 0 {
-		i = putVarint(b, i, uint64(x.AddedAfterGeneration))
-		i = putVarint(b, i, 120)
+		i = wire.PutVarint(b, i, uint64(x.AddedAfterGeneration))
+		i = wire.PutVarint(b, i, 120)
 	}
 	if x.Leaving {
-		i = putBool(b, i, x.Leaving)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Leaving)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.ReadOnly {
-		i = putBool(b, i, x.ReadOnly)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.ReadOnly)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Volume) > 0 {
-		i = putString(b, i, x.Volume)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Volume)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VolumeHold) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeHold) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Volume = r.string()
+			x.Volume = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 24:
-			x.ReadOnly = r.varint() != 0
+			x.ReadOnly = r.Varint() != 0
 		case 32:
-			x.Leaving = r.varint() != 0
+			x.Leaving = r.Varint() != 0
 		case 120:
-			x.AddedAfterGeneration = uint32(r.varint())
+			x.AddedAfterGeneration = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeHold) shallow() *VolumeHold {
+func (x *VolumeHold) ShallowCopy() *VolumeHold {
 	if x == nil {
 		return nil
 	}
@@ -3733,18 +161,18 @@ func (x *VolumeHold) shallow() *VolumeHold {
 		ReadOnly:             x.ReadOnly,
 		Leaving:              x.Leaving,
 		AddedAfterGeneration: x.AddedAfterGeneration,
-		unknownFields:        cloneList(x.unknownFields),
+		unknownFields:        wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeHold) clone() *VolumeHold {
-	if x = x.shallow(); x == nil {
+func (x *VolumeHold) DeepCopy() *VolumeHold {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *VolumeHold) equal(y *VolumeHold) bool {
+func (x *VolumeHold) EqualTo(y *VolumeHold) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -3753,551 +181,10 @@ func (x *VolumeHold) equal(y *VolumeHold) bool {
 		x.ReadOnly == y.ReadOnly &&
 		x.Leaving == y.Leaving &&
 		x.AddedAfterGeneration == y.AddedAfterGeneration &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Health) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.StartPeriodMs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.StartPeriodMs))
-	}
-	if x.IntervalMs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.IntervalMs))
-	}
-	if x.TimeoutMs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.TimeoutMs))
-	}
-	if x.HealthyThreshold != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.HealthyThreshold))
-	}
-	if x.UnhealthyThreshold != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.UnhealthyThreshold))
-	}
-	if x.StartIntervalMs != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.StartIntervalMs))
-	}
-	switch o := x.Probe.(type) {
-	case *Health_Process:
-		n += 1 + protowire.SizeBytes(o.Process.sizeWire())
-	case *Health_Agent:
-		n += 1 + protowire.SizeBytes(o.Agent.sizeWire())
-	case *Health_Tcp:
-		n += 1 + protowire.SizeBytes(o.Tcp.sizeWire())
-	case *Health_Http:
-		n += 1 + protowire.SizeBytes(o.Http.sizeWire())
-	case *Health_Command:
-		n += 2 + protowire.SizeBytes(o.Command.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Health) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Probe.(type) {
-	case *Health_Process:
-		{
-			end := i
-			i = o.Process.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	case *Health_Agent:
-		{
-			end := i
-			i = o.Agent.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 18)
-	case *Health_Tcp:
-		{
-			end := i
-			i = o.Tcp.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 26)
-	case *Health_Http:
-		{
-			end := i
-			i = o.Http.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 34)
-	case *Health_Command:
-		{
-			end := i
-			i = o.Command.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 4002)
-	}
-	if x.StartIntervalMs != 0 {
-		i = putVarint(b, i, uint64(x.StartIntervalMs))
-		i = putVarint(b, i, 4008)
-	}
-	if x.UnhealthyThreshold != 0 {
-		i = putVarint(b, i, uint64(x.UnhealthyThreshold))
-		i = putVarint(b, i, 112)
-	}
-	if x.HealthyThreshold != 0 {
-		i = putVarint(b, i, uint64(x.HealthyThreshold))
-		i = putVarint(b, i, 104)
-	}
-	if x.TimeoutMs != 0 {
-		i = putVarint(b, i, uint64(x.TimeoutMs))
-		i = putVarint(b, i, 96)
-	}
-	if x.IntervalMs != 0 {
-		i = putVarint(b, i, uint64(x.IntervalMs))
-		i = putVarint(b, i, 88)
-	}
-	if x.StartPeriodMs != 0 {
-		i = putVarint(b, i, uint64(x.StartPeriodMs))
-		i = putVarint(b, i, 80)
-	}
-	return i
-}
-
-func (x *Health) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			r.require(x.Probe == nil)
-			x.Probe = &Health_Process{readInto(new(ProcessProbe), r.nested())}
-		case 18:
-			r.require(x.Probe == nil)
-			x.Probe = &Health_Agent{readInto(new(AgentProbe), r.nested())}
-		case 26:
-			r.require(x.Probe == nil)
-			x.Probe = &Health_Tcp{readInto(new(TCPProbe), r.nested())}
-		case 34:
-			r.require(x.Probe == nil)
-			x.Probe = &Health_Http{readInto(new(HTTPProbe), r.nested())}
-		case 4002:
-			r.require(x.Probe == nil)
-			x.Probe = &Health_Command{readInto(new(CommandProbe), r.nested())}
-		case 80:
-			x.StartPeriodMs = uint32(r.varint())
-		case 88:
-			x.IntervalMs = uint32(r.varint())
-		case 96:
-			x.TimeoutMs = uint32(r.varint())
-		case 104:
-			x.HealthyThreshold = uint32(r.varint())
-		case 112:
-			x.UnhealthyThreshold = uint32(r.varint())
-		case 4008:
-			x.StartIntervalMs = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Health) shallow() *Health {
-	if x == nil {
-		return nil
-	}
-	return &Health{
-		StartPeriodMs:      x.StartPeriodMs,
-		IntervalMs:         x.IntervalMs,
-		TimeoutMs:          x.TimeoutMs,
-		HealthyThreshold:   x.HealthyThreshold,
-		UnhealthyThreshold: x.UnhealthyThreshold,
-		StartIntervalMs:    x.StartIntervalMs,
-		Probe:              x.Probe,
-		unknownFields:      cloneList(x.unknownFields),
-	}
-}
-
-func (x *Health) clone() *Health {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	switch o := x.Probe.(type) {
-	case *Health_Process:
-		x.Probe = &Health_Process{o.Process.clone()}
-	case *Health_Agent:
-		x.Probe = &Health_Agent{o.Agent.clone()}
-	case *Health_Tcp:
-		x.Probe = &Health_Tcp{o.Tcp.clone()}
-	case *Health_Http:
-		x.Probe = &Health_Http{o.Http.clone()}
-	case *Health_Command:
-		x.Probe = &Health_Command{o.Command.clone()}
-	}
-	return x
-}
-
-func (x *Health) equal(y *Health) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	switch o := x.Probe.(type) {
-	case *Health_Process:
-		if p, ok := y.Probe.(*Health_Process); !ok || !(o.Process.equal(p.Process)) {
-			return false
-		}
-	case *Health_Agent:
-		if p, ok := y.Probe.(*Health_Agent); !ok || !(o.Agent.equal(p.Agent)) {
-			return false
-		}
-	case *Health_Tcp:
-		if p, ok := y.Probe.(*Health_Tcp); !ok || !(o.Tcp.equal(p.Tcp)) {
-			return false
-		}
-	case *Health_Http:
-		if p, ok := y.Probe.(*Health_Http); !ok || !(o.Http.equal(p.Http)) {
-			return false
-		}
-	case *Health_Command:
-		if p, ok := y.Probe.(*Health_Command); !ok || !(o.Command.equal(p.Command)) {
-			return false
-		}
-	default:
-		if y.Probe != nil {
-			return false
-		}
-	}
-	return x.StartPeriodMs == y.StartPeriodMs &&
-		x.IntervalMs == y.IntervalMs &&
-		x.TimeoutMs == y.TimeoutMs &&
-		x.HealthyThreshold == y.HealthyThreshold &&
-		x.UnhealthyThreshold == y.UnhealthyThreshold &&
-		x.StartIntervalMs == y.StartIntervalMs &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *ProcessProbe) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ProcessProbe) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	return i
-}
-
-func (x *ProcessProbe) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *ProcessProbe) shallow() *ProcessProbe {
-	if x == nil {
-		return nil
-	}
-	return &ProcessProbe{
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *ProcessProbe) clone() *ProcessProbe {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *ProcessProbe) equal(y *ProcessProbe) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *AgentProbe) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AgentProbe) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	return i
-}
-
-func (x *AgentProbe) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *AgentProbe) shallow() *AgentProbe {
-	if x == nil {
-		return nil
-	}
-	return &AgentProbe{
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *AgentProbe) clone() *AgentProbe {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *AgentProbe) equal(y *AgentProbe) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *CommandProbe) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	for _, v := range x.Argv {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *CommandProbe) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	for k := len(x.Argv) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Argv[k])
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *CommandProbe) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Argv = append(x.Argv, r.string())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *CommandProbe) shallow() *CommandProbe {
-	if x == nil {
-		return nil
-	}
-	return &CommandProbe{
-		Argv:          cloneList(x.Argv),
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *CommandProbe) clone() *CommandProbe {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *CommandProbe) equal(y *CommandProbe) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Argv) != len(y.Argv) {
-		return false
-	}
-	for i, v := range x.Argv {
-		if !(v == y.Argv[i]) {
-			return false
-		}
-	}
-	return equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *TCPProbe) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Host) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Host))
-	}
-	if x.Port != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Port))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *TCPProbe) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Host) > 0 {
-		i = putString(b, i, x.Host)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *TCPProbe) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Host = r.string()
-		case 16:
-			x.Port = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *TCPProbe) shallow() *TCPProbe {
-	if x == nil {
-		return nil
-	}
-	return &TCPProbe{
-		Host:          x.Host,
-		Port:          x.Port,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *TCPProbe) clone() *TCPProbe {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *TCPProbe) equal(y *TCPProbe) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Host == y.Host &&
-		x.Port == y.Port &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *HTTPProbe) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Host) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Host))
-	}
-	if x.Port != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Port))
-	}
-	if len(x.Path) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Path))
-	}
-	if x.Status != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Status))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HTTPProbe) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Status != 0 {
-		i = putVarint(b, i, uint64(x.Status))
-		i = putVarint(b, i, 32)
-	}
-	if len(x.Path) > 0 {
-		i = putString(b, i, x.Path)
-		i = putVarint(b, i, 26)
-	}
-	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Host) > 0 {
-		i = putString(b, i, x.Host)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *HTTPProbe) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Host = r.string()
-		case 16:
-			x.Port = uint32(r.varint())
-		case 26:
-			x.Path = r.string()
-		case 32:
-			x.Status = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *HTTPProbe) shallow() *HTTPProbe {
-	if x == nil {
-		return nil
-	}
-	return &HTTPProbe{
-		Host:          x.Host,
-		Port:          x.Port,
-		Path:          x.Path,
-		Status:        x.Status,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *HTTPProbe) clone() *HTTPProbe {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *HTTPProbe) equal(y *HTTPProbe) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Host == y.Host &&
-		x.Port == y.Port &&
-		x.Path == y.Path &&
-		x.Status == y.Status &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *BootReport) sizeWire() (n int) {
+func (x *BootReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4310,55 +197,55 @@ func (x *BootReport) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *BootReport) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *BootReport) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.FailedUnits) - 1; k >= 0; k-- {
-		i = putString(b, i, x.FailedUnits[k])
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.FailedUnits[k])
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.State != 0 {
-		i = putVarint(b, i, uint64(x.State))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.State))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *BootReport) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *BootReport) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.State = BootState(r.varint())
+			x.State = BootState(r.Varint())
 		case 18:
-			x.FailedUnits = append(x.FailedUnits, r.string())
+			x.FailedUnits = append(x.FailedUnits, r.Text())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *BootReport) shallow() *BootReport {
+func (x *BootReport) ShallowCopy() *BootReport {
 	if x == nil {
 		return nil
 	}
 	return &BootReport{
 		State:         x.State,
-		FailedUnits:   cloneList(x.FailedUnits),
-		unknownFields: cloneList(x.unknownFields),
+		FailedUnits:   wire.CloneList(x.FailedUnits),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *BootReport) clone() *BootReport {
-	if x = x.shallow(); x == nil {
+func (x *BootReport) DeepCopy() *BootReport {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *BootReport) equal(y *BootReport) bool {
+func (x *BootReport) EqualTo(y *BootReport) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -4371,411 +258,10 @@ func (x *BootReport) equal(y *BootReport) bool {
 		}
 	}
 	return x.State == y.State &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Interface) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Network) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Network))
-	}
-	if len(x.Address) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Address))
-	}
-	if len(x.Mac) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Mac))
-	}
-	for _, v := range x.Ports {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Aliases {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.Receive != nil {
-		n += 2 + protowire.SizeBytes(x.Receive.sizeWire())
-	}
-	if x.Send != nil {
-		n += 2 + protowire.SizeBytes(x.Send.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Interface) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Send != nil {
-		{
-			end := i
-			i = x.Send.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 1210)
-	}
-	if x.Receive != nil {
-		{
-			end := i
-			i = x.Receive.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 1202)
-	}
-	for k := len(x.Aliases) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Aliases[k])
-		i = putVarint(b, i, 50)
-	}
-	for k := len(x.Ports) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Ports[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 42)
-	}
-	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 34)
-	}
-	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 26)
-	}
-	if len(x.Network) > 0 {
-		i = putString(b, i, x.Network)
-		i = putVarint(b, i, 18)
-	}
-	return i
-}
-
-func (x *Interface) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 18:
-			x.Network = r.string()
-		case 26:
-			x.Address = r.string()
-		case 34:
-			x.Mac = r.string()
-		case 42:
-			x.Ports = append(x.Ports, readInto(new(PortForward), r.nested()))
-		case 1202:
-			r.require(x.Receive == nil)
-			x.Receive = readInto(new(Bandwidth), r.nested())
-		case 1210:
-			r.require(x.Send == nil)
-			x.Send = readInto(new(Bandwidth), r.nested())
-		case 50:
-			x.Aliases = append(x.Aliases, r.string())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Interface) shallow() *Interface {
-	if x == nil {
-		return nil
-	}
-	return &Interface{
-		Network:       x.Network,
-		Address:       x.Address,
-		Mac:           x.Mac,
-		Ports:         cloneList(x.Ports),
-		Aliases:       cloneList(x.Aliases),
-		Receive:       x.Receive,
-		Send:          x.Send,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *Interface) clone() *Interface {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	for i, v := range x.Ports {
-		x.Ports[i] = v.clone()
-	}
-	x.Receive = x.Receive.clone()
-	x.Send = x.Send.clone()
-	return x
-}
-
-func (x *Interface) equal(y *Interface) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Ports) != len(y.Ports) {
-		return false
-	}
-	for i, v := range x.Ports {
-		if !(v.equal(y.Ports[i])) {
-			return false
-		}
-	}
-	if len(x.Aliases) != len(y.Aliases) {
-		return false
-	}
-	for i, v := range x.Aliases {
-		if !(v == y.Aliases[i]) {
-			return false
-		}
-	}
-	return x.Network == y.Network &&
-		x.Address == y.Address &&
-		x.Mac == y.Mac &&
-		x.Receive.equal(y.Receive) &&
-		x.Send.equal(y.Send) &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Bandwidth) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.BytesPerSecond != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.BytesPerSecond))
-	}
-	if x.BurstBytes != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.BurstBytes))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Bandwidth) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.BurstBytes != 0 {
-		i = putVarint(b, i, uint64(x.BurstBytes))
-		i = putVarint(b, i, 16)
-	}
-	if x.BytesPerSecond != 0 {
-		i = putVarint(b, i, uint64(x.BytesPerSecond))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *Bandwidth) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 8:
-			x.BytesPerSecond = uint64(r.varint())
-		case 16:
-			x.BurstBytes = uint64(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *Bandwidth) shallow() *Bandwidth {
-	if x == nil {
-		return nil
-	}
-	return &Bandwidth{
-		BytesPerSecond: x.BytesPerSecond,
-		BurstBytes:     x.BurstBytes,
-		unknownFields:  cloneList(x.unknownFields),
-	}
-}
-
-func (x *Bandwidth) clone() *Bandwidth {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *Bandwidth) equal(y *Bandwidth) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.BytesPerSecond == y.BytesPerSecond &&
-		x.BurstBytes == y.BurstBytes &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *DiskLimit) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.BytesPerSecond != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.BytesPerSecond))
-	}
-	if x.OpsPerSecond != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.OpsPerSecond))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DiskLimit) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.OpsPerSecond != 0 {
-		i = putVarint(b, i, uint64(x.OpsPerSecond))
-		i = putVarint(b, i, 16)
-	}
-	if x.BytesPerSecond != 0 {
-		i = putVarint(b, i, uint64(x.BytesPerSecond))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *DiskLimit) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 8:
-			x.BytesPerSecond = uint64(r.varint())
-		case 16:
-			x.OpsPerSecond = uint64(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *DiskLimit) shallow() *DiskLimit {
-	if x == nil {
-		return nil
-	}
-	return &DiskLimit{
-		BytesPerSecond: x.BytesPerSecond,
-		OpsPerSecond:   x.OpsPerSecond,
-		unknownFields:  cloneList(x.unknownFields),
-	}
-}
-
-func (x *DiskLimit) clone() *DiskLimit {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *DiskLimit) equal(y *DiskLimit) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.BytesPerSecond == y.BytesPerSecond &&
-		x.OpsPerSecond == y.OpsPerSecond &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *PortForward) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Address) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Address))
-	}
-	if x.HostPort != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.HostPort))
-	}
-	if x.GuestPort != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.GuestPort))
-	}
-	if x.Protocol != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Protocol))
-	}
-	if x.Count != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Count))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PortForward) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Count != 0 {
-		i = putVarint(b, i, uint64(x.Count))
-		i = putVarint(b, i, 40)
-	}
-	if x.Protocol != 0 {
-		i = putVarint(b, i, uint64(x.Protocol))
-		i = putVarint(b, i, 32)
-	}
-	if x.GuestPort != 0 {
-		i = putVarint(b, i, uint64(x.GuestPort))
-		i = putVarint(b, i, 24)
-	}
-	if x.HostPort != 0 {
-		i = putVarint(b, i, uint64(x.HostPort))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *PortForward) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
-		case 10:
-			x.Address = r.string()
-		case 16:
-			x.HostPort = uint32(r.varint())
-		case 24:
-			x.GuestPort = uint32(r.varint())
-		case 32:
-			x.Protocol = Protocol(r.varint())
-		case 40:
-			x.Count = uint32(r.varint())
-		default:
-			r.require(false)
-		}
-	}
-}
-
-func (x *PortForward) shallow() *PortForward {
-	if x == nil {
-		return nil
-	}
-	return &PortForward{
-		Address:       x.Address,
-		HostPort:      x.HostPort,
-		GuestPort:     x.GuestPort,
-		Protocol:      x.Protocol,
-		Count:         x.Count,
-		unknownFields: cloneList(x.unknownFields),
-	}
-}
-
-func (x *PortForward) clone() *PortForward {
-	if x = x.shallow(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *PortForward) equal(y *PortForward) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Address == y.Address &&
-		x.HostPort == y.HostPort &&
-		x.GuestPort == y.GuestPort &&
-		x.Protocol == y.Protocol &&
-		x.Count == y.Count &&
-		equalList(x.unknownFields, y.unknownFields)
-}
-
-func (x *PortConflict) sizeWire() (n int) {
+func (x *PortConflict) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4797,55 +283,55 @@ func (x *PortConflict) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PortConflict) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PortConflict) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Program) > 0 {
-		i = putString(b, i, x.Program)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Program)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Protocol != 0 {
-		i = putVarint(b, i, uint64(x.Protocol))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Protocol))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Port))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.VmUid) > 0 {
-		i = putString(b, i, x.VmUid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.VmUid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *PortConflict) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PortConflict) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.VmUid = r.string()
+			x.VmUid = r.Text()
 		case 16:
-			x.Port = uint32(r.varint())
+			x.Port = uint32(r.Varint())
 		case 24:
-			x.Protocol = Protocol(r.varint())
+			x.Protocol = v1.Protocol(r.Varint())
 		case 34:
-			x.Program = r.string()
+			x.Program = r.Text()
 		case 42:
-			x.Node = r.string()
+			x.Node = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PortConflict) shallow() *PortConflict {
+func (x *PortConflict) ShallowCopy() *PortConflict {
 	if x == nil {
 		return nil
 	}
@@ -4855,18 +341,18 @@ func (x *PortConflict) shallow() *PortConflict {
 		Protocol:      x.Protocol,
 		Program:       x.Program,
 		Node:          x.Node,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PortConflict) clone() *PortConflict {
-	if x = x.shallow(); x == nil {
+func (x *PortConflict) DeepCopy() *PortConflict {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *PortConflict) equal(y *PortConflict) bool {
+func (x *PortConflict) EqualTo(y *PortConflict) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -4875,10 +361,10 @@ func (x *PortConflict) equal(y *PortConflict) bool {
 		x.Protocol == y.Protocol &&
 		x.Program == y.Program &&
 		x.Node == y.Node &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostPort) sizeWire() (n int) {
+func (x *HostPort) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4891,64 +377,64 @@ func (x *HostPort) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostPort) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostPort) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Protocol != 0 {
-		i = putVarint(b, i, uint64(x.Protocol))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Protocol))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Port != 0 {
-		i = putVarint(b, i, uint64(x.Port))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Port))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *HostPort) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostPort) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Port = uint32(r.varint())
+			x.Port = uint32(r.Varint())
 		case 16:
-			x.Protocol = Protocol(r.varint())
+			x.Protocol = v1.Protocol(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostPort) shallow() *HostPort {
+func (x *HostPort) ShallowCopy() *HostPort {
 	if x == nil {
 		return nil
 	}
 	return &HostPort{
 		Port:          x.Port,
 		Protocol:      x.Protocol,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostPort) clone() *HostPort {
-	if x = x.shallow(); x == nil {
+func (x *HostPort) DeepCopy() *HostPort {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *HostPort) equal(y *HostPort) bool {
+func (x *HostPort) EqualTo(y *HostPort) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Port == y.Port &&
 		x.Protocol == y.Protocol &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Attachment) sizeWire() (n int) {
+func (x *Attachment) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -4979,73 +465,73 @@ func (x *Attachment) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Attachment) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Attachment) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.ServiceAddress6) > 0 {
-		i = putString(b, i, x.ServiceAddress6)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.ServiceAddress6)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.ServiceAddress) > 0 {
-		i = putString(b, i, x.ServiceAddress)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.ServiceAddress)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Address6) > 0 {
-		i = putString(b, i, x.Address6)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.Address6)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.FixedMac {
-		i = putBool(b, i, x.FixedMac)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.FixedMac)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.FixedAddress {
-		i = putBool(b, i, x.FixedAddress)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.FixedAddress)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Mac) > 0 {
-		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Mac)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Address) > 0 {
-		i = putString(b, i, x.Address)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Address)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Network) > 0 {
-		i = putString(b, i, x.Network)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Network)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Attachment) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Attachment) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Network = r.string()
+			x.Network = r.Text()
 		case 18:
-			x.Address = r.string()
+			x.Address = r.Text()
 		case 26:
-			x.Mac = r.string()
+			x.Mac = r.Text()
 		case 32:
-			x.FixedAddress = r.varint() != 0
+			x.FixedAddress = r.Varint() != 0
 		case 40:
-			x.FixedMac = r.varint() != 0
+			x.FixedMac = r.Varint() != 0
 		case 50:
-			x.Address6 = r.string()
+			x.Address6 = r.Text()
 		case 58:
-			x.ServiceAddress = r.string()
+			x.ServiceAddress = r.Text()
 		case 66:
-			x.ServiceAddress6 = r.string()
+			x.ServiceAddress6 = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Attachment) shallow() *Attachment {
+func (x *Attachment) ShallowCopy() *Attachment {
 	if x == nil {
 		return nil
 	}
@@ -5058,18 +544,18 @@ func (x *Attachment) shallow() *Attachment {
 		Address6:        x.Address6,
 		ServiceAddress:  x.ServiceAddress,
 		ServiceAddress6: x.ServiceAddress6,
-		unknownFields:   cloneList(x.unknownFields),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Attachment) clone() *Attachment {
-	if x = x.shallow(); x == nil {
+func (x *Attachment) DeepCopy() *Attachment {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Attachment) equal(y *Attachment) bool {
+func (x *Attachment) EqualTo(y *Attachment) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5081,10 +567,10 @@ func (x *Attachment) equal(y *Attachment) bool {
 		x.Address6 == y.Address6 &&
 		x.ServiceAddress == y.ServiceAddress &&
 		x.ServiceAddress6 == y.ServiceAddress6 &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Pins) sizeWire() (n int) {
+func (x *Pins) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5101,65 +587,65 @@ func (x *Pins) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Modules))
 	}
 	if x.Lock != nil {
-		n += 1 + protowire.SizeBytes(x.Lock.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Lock.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Pins) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Pins) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Lock != nil {
 		{
 			end := i
-			i = x.Lock.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Lock.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Modules) > 0 {
-		i = putString(b, i, x.Modules)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Modules)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if len(x.Microvm) > 0 {
-		i = putString(b, i, x.Microvm)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Microvm)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.FlakeParts) > 0 {
-		i = putString(b, i, x.FlakeParts)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.FlakeParts)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Nixpkgs) > 0 {
-		i = putString(b, i, x.Nixpkgs)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Nixpkgs)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Pins) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Pins) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Nixpkgs = r.string()
+			x.Nixpkgs = r.Text()
 		case 18:
-			x.FlakeParts = r.string()
+			x.FlakeParts = r.Text()
 		case 26:
-			x.Microvm = r.string()
+			x.Microvm = r.Text()
 		case 34:
-			x.Modules = r.string()
+			x.Modules = r.Text()
 		case 42:
-			r.require(x.Lock == nil)
-			x.Lock = readInto(new(Artifact), r.nested())
+			r.Require(x.Lock == nil)
+			x.Lock = wire.ReadInto(new(v1.ImageRef), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Pins) shallow() *Pins {
+func (x *Pins) ShallowCopy() *Pins {
 	if x == nil {
 		return nil
 	}
@@ -5169,19 +655,19 @@ func (x *Pins) shallow() *Pins {
 		Microvm:       x.Microvm,
 		Modules:       x.Modules,
 		Lock:          x.Lock,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Pins) clone() *Pins {
-	if x = x.shallow(); x == nil {
+func (x *Pins) DeepCopy() *Pins {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Lock = x.Lock.clone()
+	x.Lock = x.Lock.DeepCopy()
 	return x
 }
 
-func (x *Pins) equal(y *Pins) bool {
+func (x *Pins) EqualTo(y *Pins) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5189,11 +675,11 @@ func (x *Pins) equal(y *Pins) bool {
 		x.FlakeParts == y.FlakeParts &&
 		x.Microvm == y.Microvm &&
 		x.Modules == y.Modules &&
-		x.Lock.equal(y.Lock) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Lock.EqualTo(y.Lock) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Runner) sizeWire() (n int) {
+func (x *Runner) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5231,85 +717,85 @@ func (x *Runner) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Runner) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Runner) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.NeedsKvm {
-		i = putBool(b, i, x.NeedsKvm)
-		i = putVarint(b, i, 80)
+		i = wire.PutBool(b, i, x.NeedsKvm)
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.SharesHost {
-		i = putBool(b, i, x.SharesHost)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.SharesHost)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if len(x.Packages) > 0 {
-		i = putString(b, i, x.Packages)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.Packages)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.Stays) > 0 {
-		i = putString(b, i, x.Stays)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Stays)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if len(x.Nodes) > 0 {
 		end := i
 		for k := len(x.Nodes) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.Nodes[k]))
+			i = wire.PutVarint(b, i, uint64(x.Nodes[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Locked) > 0 {
-		i = putString(b, i, x.Locked)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Locked)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.ClosureBytes != 0 {
-		i = putVarint(b, i, uint64(x.ClosureBytes))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.ClosureBytes))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if len(x.StorePath) > 0 {
-		i = putString(b, i, x.StorePath)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.StorePath)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Runner) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Runner) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.StorePath = r.string()
+			x.StorePath = r.Text()
 		case 16:
-			x.ClosureBytes = uint64(r.varint())
+			x.ClosureBytes = uint64(r.Varint())
 		case 24:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 34:
-			x.Locked = r.string()
+			x.Locked = r.Text()
 		case 42:
-			for r := r.nested(); len(r.b) > 0; {
-				x.Nodes = append(x.Nodes, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.Nodes = append(x.Nodes, uint64(r.Varint()))
 			}
 		case 58:
-			x.Stays = r.string()
+			x.Stays = r.Text()
 		case 66:
-			x.Packages = r.string()
+			x.Packages = r.Text()
 		case 72:
-			x.SharesHost = r.varint() != 0
+			x.SharesHost = r.Varint() != 0
 		case 80:
-			x.NeedsKvm = r.varint() != 0
+			x.NeedsKvm = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Runner) shallow() *Runner {
+func (x *Runner) ShallowCopy() *Runner {
 	if x == nil {
 		return nil
 	}
@@ -5318,23 +804,23 @@ func (x *Runner) shallow() *Runner {
 		ClosureBytes:  x.ClosureBytes,
 		Hypervisor:    x.Hypervisor,
 		Locked:        x.Locked,
-		Nodes:         cloneList(x.Nodes),
+		Nodes:         wire.CloneList(x.Nodes),
 		Stays:         x.Stays,
 		Packages:      x.Packages,
 		SharesHost:    x.SharesHost,
 		NeedsKvm:      x.NeedsKvm,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Runner) clone() *Runner {
-	if x = x.shallow(); x == nil {
+func (x *Runner) DeepCopy() *Runner {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Runner) equal(y *Runner) bool {
+func (x *Runner) EqualTo(y *Runner) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5354,10 +840,10 @@ func (x *Runner) equal(y *Runner) bool {
 		x.Packages == y.Packages &&
 		x.SharesHost == y.SharesHost &&
 		x.NeedsKvm == y.NeedsKvm &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Generation) sizeWire() (n int) {
+func (x *Generation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5365,103 +851,103 @@ func (x *Generation) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.SpecGeneration))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.Pins != nil {
-		n += 1 + protowire.SizeBytes(x.Pins.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Pins.SizeWire())
 	}
 	if x.Runner != nil {
-		n += 1 + protowire.SizeBytes(x.Runner.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Runner.SizeWire())
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.WrittenSpec != nil {
-		n += 2 + protowire.SizeBytes(x.WrittenSpec.sizeWire())
+		n += 2 + protowire.SizeBytes(x.WrittenSpec.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Generation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Generation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.WrittenSpec != nil {
 		{
 			end := i
-			i = x.WrittenSpec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.WrittenSpec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Runner != nil {
 		{
 			end := i
-			i = x.Runner.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Pins != nil {
 		{
 			end := i
-			i = x.Pins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Generation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Generation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 18:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 26:
-			r.require(x.Pins == nil)
-			x.Pins = readInto(new(Pins), r.nested())
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
 		case 34:
-			r.require(x.Runner == nil)
-			x.Runner = readInto(new(Runner), r.nested())
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 42:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 1842:
-			r.require(x.WrittenSpec == nil)
-			x.WrittenSpec = readInto(new(VMSpec), r.nested())
+			r.Require(x.WrittenSpec == nil)
+			x.WrittenSpec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Generation) shallow() *Generation {
+func (x *Generation) ShallowCopy() *Generation {
 	if x == nil {
 		return nil
 	}
@@ -5472,36 +958,36 @@ func (x *Generation) shallow() *Generation {
 		Runner:         x.Runner,
 		CreateTime:     x.CreateTime,
 		WrittenSpec:    x.WrittenSpec,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Generation) clone() *Generation {
-	if x = x.shallow(); x == nil {
+func (x *Generation) DeepCopy() *Generation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.Pins = x.Pins.clone()
-	x.Runner = x.Runner.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.WrittenSpec = x.WrittenSpec.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.Pins = x.Pins.DeepCopy()
+	x.Runner = x.Runner.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.WrittenSpec = x.WrittenSpec.DeepCopy()
 	return x
 }
 
-func (x *Generation) equal(y *Generation) bool {
+func (x *Generation) EqualTo(y *Generation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.SpecGeneration == y.SpecGeneration &&
-		x.Spec.equal(y.Spec) &&
-		x.Pins.equal(y.Pins) &&
-		x.Runner.equal(y.Runner) &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
-		x.WrittenSpec.equal(y.WrittenSpec) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Spec.EqualTo(y.Spec) &&
+		x.Pins.EqualTo(y.Pins) &&
+		x.Runner.EqualTo(y.Runner) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
+		x.WrittenSpec.EqualTo(y.WrittenSpec) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RestoreFrom) sizeWire() (n int) {
+func (x *RestoreFrom) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5526,61 +1012,61 @@ func (x *RestoreFrom) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestoreFrom) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RestoreFrom) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Clone {
-		i = putBool(b, i, x.Clone)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Clone)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Memory {
-		i = putBool(b, i, x.Memory)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Memory)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *RestoreFrom) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RestoreFrom) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 24:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		case 32:
-			x.Memory = r.varint() != 0
+			x.Memory = r.Varint() != 0
 		case 40:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 48:
-			x.Clone = r.varint() != 0
+			x.Clone = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RestoreFrom) shallow() *RestoreFrom {
+func (x *RestoreFrom) ShallowCopy() *RestoreFrom {
 	if x == nil {
 		return nil
 	}
@@ -5591,18 +1077,18 @@ func (x *RestoreFrom) shallow() *RestoreFrom {
 		Memory:        x.Memory,
 		NodeId:        x.NodeId,
 		Clone:         x.Clone,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RestoreFrom) clone() *RestoreFrom {
-	if x = x.shallow(); x == nil {
+func (x *RestoreFrom) DeepCopy() *RestoreFrom {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RestoreFrom) equal(y *RestoreFrom) bool {
+func (x *RestoreFrom) EqualTo(y *RestoreFrom) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5612,10 +1098,10 @@ func (x *RestoreFrom) equal(y *RestoreFrom) bool {
 		x.Memory == y.Memory &&
 		x.NodeId == y.NodeId &&
 		x.Clone == y.Clone &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Incarnation) sizeWire() (n int) {
+func (x *Incarnation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5628,64 +1114,64 @@ func (x *Incarnation) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Incarnation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Incarnation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Index != 0 {
-		i = putVarint(b, i, uint64(x.Index))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Index))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Generation != 0 {
-		i = putVarint(b, i, uint64(x.Generation))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Incarnation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Incarnation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Generation = uint64(r.varint())
+			x.Generation = uint64(r.Varint())
 		case 16:
-			x.Index = uint64(r.varint())
+			x.Index = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Incarnation) shallow() *Incarnation {
+func (x *Incarnation) ShallowCopy() *Incarnation {
 	if x == nil {
 		return nil
 	}
 	return &Incarnation{
 		Generation:    x.Generation,
 		Index:         x.Index,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Incarnation) clone() *Incarnation {
-	if x = x.shallow(); x == nil {
+func (x *Incarnation) DeepCopy() *Incarnation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Incarnation) equal(y *Incarnation) bool {
+func (x *Incarnation) EqualTo(y *Incarnation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Generation == y.Generation &&
 		x.Index == y.Index &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Placement) sizeWire() (n int) {
+func (x *Placement) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -5696,7 +1182,7 @@ func (x *Placement) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Epoch))
 	}
 	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
 	if x.Lease != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Lease))
@@ -5735,13 +1221,13 @@ func (x *Placement) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.Starts))
 	}
 	if x.ArrivingBoot != nil {
-		n += 2 + protowire.SizeBytes(x.ArrivingBoot.sizeWire())
+		n += 2 + protowire.SizeBytes(x.ArrivingBoot.SizeWire())
 	}
 	for _, v := range x.Ports {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Devices {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.HasDisks {
 		n += 2 + 1
@@ -5758,175 +1244,175 @@ func (x *Placement) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Placement) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Placement) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Abandoned {
-		i = putBool(b, i, x.Abandoned)
-		i = putVarint(b, i, 3448)
+		i = wire.PutBool(b, i, x.Abandoned)
+		i = wire.PutVarint(b, i, 3448)
 	}
 	if x.Evacuated {
-		i = putBool(b, i, x.Evacuated)
-		i = putVarint(b, i, 3440)
+		i = wire.PutBool(b, i, x.Evacuated)
+		i = wire.PutVarint(b, i, 3440)
 	}
 	if x.UnlessRun {
-		i = putBool(b, i, x.UnlessRun)
-		i = putVarint(b, i, 1928)
+		i = wire.PutBool(b, i, x.UnlessRun)
+		i = wire.PutVarint(b, i, 1928)
 	}
 	if x.HasDisks {
-		i = putBool(b, i, x.HasDisks)
-		i = putVarint(b, i, 1920)
+		i = wire.PutBool(b, i, x.HasDisks)
+		i = wire.PutVarint(b, i, 1920)
 	}
 	for k := len(x.Devices) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Devices[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Devices[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 722)
+		i = wire.PutVarint(b, i, 722)
 	}
 	for k := len(x.Ports) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Ports[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Ports[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.ArrivingBoot != nil {
 		{
 			end := i
-			i = x.ArrivingBoot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.ArrivingBoot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 506)
+		i = wire.PutVarint(b, i, 506)
 	}
 	if x.Starts != 0 {
-		i = putVarint(b, i, uint64(x.Starts))
-		i = putVarint(b, i, 496)
+		i = wire.PutVarint(b, i, uint64(x.Starts))
+		i = wire.PutVarint(b, i, 496)
 	}
 	if x.Held {
-		i = putBool(b, i, x.Held)
-		i = putVarint(b, i, 488)
+		i = wire.PutBool(b, i, x.Held)
+		i = wire.PutVarint(b, i, 488)
 	}
 	if x.Leaving {
-		i = putBool(b, i, x.Leaving)
-		i = putVarint(b, i, 480)
+		i = wire.PutBool(b, i, x.Leaving)
+		i = wire.PutVarint(b, i, 480)
 	}
 	if x.TargetLeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.TargetLeaseMs))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.TargetLeaseMs))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if x.LeaseMs != 0 {
-		i = putVarint(b, i, uint64(x.LeaseMs))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.LeaseMs))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 82)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.DiskMib != 0 {
-		i = putVarint(b, i, uint64(x.DiskMib))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.DiskMib))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.MemoryMib))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Vcpus != 0 {
-		i = putVarint(b, i, uint64(x.Vcpus))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Vcpus))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Hypervisor != 0 {
-		i = putVarint(b, i, uint64(x.Hypervisor))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Hypervisor))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.TargetLease != 0 {
-		i = putVarint(b, i, uint64(x.TargetLease))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.TargetLease))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Lease != 0 {
-		i = putVarint(b, i, uint64(x.Lease))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Lease))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Incarnation != nil {
 		{
 			end := i
-			i = x.Incarnation.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Incarnation.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Epoch != 0 {
-		i = putVarint(b, i, uint64(x.Epoch))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Epoch))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Placement) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Placement) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Epoch = uint64(r.varint())
+			x.Epoch = uint64(r.Varint())
 		case 26:
-			r.require(x.Incarnation == nil)
-			x.Incarnation = readInto(new(Incarnation), r.nested())
+			r.Require(x.Incarnation == nil)
+			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
 		case 32:
-			x.Lease = LeaseClass(r.varint())
+			x.Lease = LeaseClass(r.Varint())
 		case 40:
-			x.TargetLease = LeaseClass(r.varint())
+			x.TargetLease = LeaseClass(r.Varint())
 		case 48:
-			x.Hypervisor = Hypervisor(r.varint())
+			x.Hypervisor = v1.Hypervisor(r.Varint())
 		case 56:
-			x.Vcpus = uint32(r.varint())
+			x.Vcpus = uint32(r.Varint())
 		case 64:
-			x.MemoryMib = uint64(r.varint())
+			x.MemoryMib = uint64(r.Varint())
 		case 72:
-			x.DiskMib = uint64(r.varint())
+			x.DiskMib = uint64(r.Varint())
 		case 82:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 88:
-			x.LeaseMs = uint32(r.varint())
+			x.LeaseMs = uint32(r.Varint())
 		case 96:
-			x.TargetLeaseMs = uint32(r.varint())
+			x.TargetLeaseMs = uint32(r.Varint())
 		case 480:
-			x.Leaving = r.varint() != 0
+			x.Leaving = r.Varint() != 0
 		case 488:
-			x.Held = r.varint() != 0
+			x.Held = r.Varint() != 0
 		case 496:
-			x.Starts = uint32(r.varint())
+			x.Starts = uint32(r.Varint())
 		case 642:
-			x.Ports = append(x.Ports, readInto(new(HostPort), r.nested()))
+			x.Ports = append(x.Ports, wire.ReadInto(new(HostPort), r.Nested()))
 		case 722:
-			x.Devices = append(x.Devices, readInto(new(Device), r.nested()))
+			x.Devices = append(x.Devices, wire.ReadInto(new(Device), r.Nested()))
 		case 1920:
-			x.HasDisks = r.varint() != 0
+			x.HasDisks = r.Varint() != 0
 		case 1928:
-			x.UnlessRun = r.varint() != 0
+			x.UnlessRun = r.Varint() != 0
 		case 3440:
-			x.Evacuated = r.varint() != 0
+			x.Evacuated = r.Varint() != 0
 		case 3448:
-			x.Abandoned = r.varint() != 0
+			x.Abandoned = r.Varint() != 0
 		case 506:
-			r.require(x.ArrivingBoot == nil)
-			x.ArrivingBoot = readInto(new(BootReport), r.nested())
+			r.Require(x.ArrivingBoot == nil)
+			x.ArrivingBoot = wire.ReadInto(new(BootReport), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Placement) shallow() *Placement {
+func (x *Placement) ShallowCopy() *Placement {
 	if x == nil {
 		return nil
 	}
@@ -5947,32 +1433,32 @@ func (x *Placement) shallow() *Placement {
 		Held:          x.Held,
 		Starts:        x.Starts,
 		ArrivingBoot:  x.ArrivingBoot,
-		Ports:         cloneList(x.Ports),
-		Devices:       cloneList(x.Devices),
+		Ports:         wire.CloneList(x.Ports),
+		Devices:       wire.CloneList(x.Devices),
 		HasDisks:      x.HasDisks,
 		UnlessRun:     x.UnlessRun,
 		Evacuated:     x.Evacuated,
 		Abandoned:     x.Abandoned,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Placement) clone() *Placement {
-	if x = x.shallow(); x == nil {
+func (x *Placement) DeepCopy() *Placement {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.clone()
-	x.ArrivingBoot = x.ArrivingBoot.clone()
+	x.Incarnation = x.Incarnation.DeepCopy()
+	x.ArrivingBoot = x.ArrivingBoot.DeepCopy()
 	for i, v := range x.Ports {
-		x.Ports[i] = v.clone()
+		x.Ports[i] = v.DeepCopy()
 	}
 	for i, v := range x.Devices {
-		x.Devices[i] = v.clone()
+		x.Devices[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Placement) equal(y *Placement) bool {
+func (x *Placement) EqualTo(y *Placement) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -5980,7 +1466,7 @@ func (x *Placement) equal(y *Placement) bool {
 		return false
 	}
 	for i, v := range x.Ports {
-		if !(v.equal(y.Ports[i])) {
+		if !(v.EqualTo(y.Ports[i])) {
 			return false
 		}
 	}
@@ -5988,13 +1474,13 @@ func (x *Placement) equal(y *Placement) bool {
 		return false
 	}
 	for i, v := range x.Devices {
-		if !(v.equal(y.Devices[i])) {
+		if !(v.EqualTo(y.Devices[i])) {
 			return false
 		}
 	}
 	return x.NodeId == y.NodeId &&
 		x.Epoch == y.Epoch &&
-		x.Incarnation.equal(y.Incarnation) &&
+		x.Incarnation.EqualTo(y.Incarnation) &&
 		x.Lease == y.Lease &&
 		x.TargetLease == y.TargetLease &&
 		x.Hypervisor == y.Hypervisor &&
@@ -6007,15 +1493,15 @@ func (x *Placement) equal(y *Placement) bool {
 		x.Leaving == y.Leaving &&
 		x.Held == y.Held &&
 		x.Starts == y.Starts &&
-		x.ArrivingBoot.equal(y.ArrivingBoot) &&
+		x.ArrivingBoot.EqualTo(y.ArrivingBoot) &&
 		x.HasDisks == y.HasDisks &&
 		x.UnlessRun == y.UnlessRun &&
 		x.Evacuated == y.Evacuated &&
 		x.Abandoned == y.Abandoned &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VMStatus) sizeWire() (n int) {
+func (x *VMStatus) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6038,7 +1524,7 @@ func (x *VMStatus) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Failures))
 	}
 	if x.ChangeTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.ChangeTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.ChangeTime))
 	}
 	if x.Sequence != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Sequence))
@@ -6059,10 +1545,10 @@ func (x *VMStatus) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(x.HealthMessage))
 	}
 	if x.Boot != nil {
-		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Boot.SizeWire())
 	}
 	if x.LastFailure != nil {
-		n += 2 + protowire.SizeBytes(x.LastFailure.sizeWire())
+		n += 2 + protowire.SizeBytes(x.LastFailure.SizeWire())
 	}
 	if x.BootedMemoryMib != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.BootedMemoryMib))
@@ -6085,166 +1571,166 @@ func (x *VMStatus) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VMStatus) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VMStatus) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Replica != 0 {
-		i = putVarint(b, i, uint64(x.Replica))
-		i = putVarint(b, i, 5680)
+		i = wire.PutVarint(b, i, uint64(x.Replica))
+		i = wire.PutVarint(b, i, 5680)
 	}
 	if x.AssignmentRevision != 0 {
-		i = putVarint(b, i, uint64(x.AssignmentRevision))
-		i = putVarint(b, i, 1840)
+		i = wire.PutVarint(b, i, uint64(x.AssignmentRevision))
+		i = wire.PutVarint(b, i, 1840)
 	}
 	if x.FromTemplate {
-		i = putBool(b, i, x.FromTemplate)
-		i = putVarint(b, i, 1440)
+		i = wire.PutBool(b, i, x.FromTemplate)
+		i = wire.PutVarint(b, i, 1440)
 	}
 	if len(x.MemoryMessage) > 0 {
-		i = putString(b, i, x.MemoryMessage)
-		i = putVarint(b, i, 1298)
+		i = wire.PutString(b, i, x.MemoryMessage)
+		i = wire.PutVarint(b, i, 1298)
 	}
 	if x.MemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.MemoryMib))
-		i = putVarint(b, i, 1288)
+		i = wire.PutVarint(b, i, uint64(x.MemoryMib))
+		i = wire.PutVarint(b, i, 1288)
 	}
 	if x.BootedMemoryMib != 0 {
-		i = putVarint(b, i, uint64(x.BootedMemoryMib))
-		i = putVarint(b, i, 1280)
+		i = wire.PutVarint(b, i, uint64(x.BootedMemoryMib))
+		i = wire.PutVarint(b, i, 1280)
 	}
 	if x.LastFailure != nil {
 		{
 			end := i
-			i = x.LastFailure.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.LastFailure.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 562)
+		i = wire.PutVarint(b, i, 562)
 	}
 	if x.Boot != nil {
 		{
 			end := i
-			i = x.Boot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Boot.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 498)
+		i = wire.PutVarint(b, i, 498)
 	}
 	if len(x.HealthMessage) > 0 {
-		i = putString(b, i, x.HealthMessage)
-		i = putVarint(b, i, 490)
+		i = wire.PutString(b, i, x.HealthMessage)
+		i = wire.PutVarint(b, i, 490)
 	}
 	if x.Health != 0 {
-		i = putVarint(b, i, uint64(x.Health))
-		i = putVarint(b, i, 480)
+		i = wire.PutVarint(b, i, uint64(x.Health))
+		i = wire.PutVarint(b, i, 480)
 	}
 	if len(x.BuildMessage) > 0 {
-		i = putString(b, i, x.BuildMessage)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.BuildMessage)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.BuiltGeneration != 0 {
-		i = putVarint(b, i, uint64(x.BuiltGeneration))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.BuiltGeneration))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 72)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.ChangeTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.ChangeTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.ChangeTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Failures != 0 {
-		i = putVarint(b, i, uint64(x.Failures))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Failures))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.ExitCode != 0 {
-		i = putVarint(b, i, uint64(x.ExitCode))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.ExitCode))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Reason) > 0 {
-		i = putString(b, i, x.Reason)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Phase != 0 {
-		i = putVarint(b, i, uint64(x.Phase))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Phase))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VMStatus) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VMStatus) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Phase = Phase(r.varint())
+			x.Phase = Phase(r.Varint())
 		case 18:
-			x.Reason = r.string()
+			x.Reason = r.Text()
 		case 26:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 32:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 40:
-			x.ExitCode = int32(r.varint())
+			x.ExitCode = int32(r.Varint())
 		case 48:
-			x.Failures = uint32(r.varint())
+			x.Failures = uint32(r.Varint())
 		case 58:
-			r.require(x.ChangeTime == nil)
-			x.ChangeTime = r.timestamp()
+			r.Require(x.ChangeTime == nil)
+			x.ChangeTime = r.Timestamp()
 		case 64:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 72:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 80:
-			x.BuiltGeneration = uint32(r.varint())
+			x.BuiltGeneration = uint32(r.Varint())
 		case 90:
-			x.BuildMessage = r.string()
+			x.BuildMessage = r.Text()
 		case 480:
-			x.Health = HealthState(r.varint())
+			x.Health = HealthState(r.Varint())
 		case 490:
-			x.HealthMessage = r.string()
+			x.HealthMessage = r.Text()
 		case 498:
-			r.require(x.Boot == nil)
-			x.Boot = readInto(new(BootReport), r.nested())
+			r.Require(x.Boot == nil)
+			x.Boot = wire.ReadInto(new(BootReport), r.Nested())
 		case 562:
-			r.require(x.LastFailure == nil)
-			x.LastFailure = readInto(new(Failure), r.nested())
+			r.Require(x.LastFailure == nil)
+			x.LastFailure = wire.ReadInto(new(Failure), r.Nested())
 		case 1280:
-			x.BootedMemoryMib = uint64(r.varint())
+			x.BootedMemoryMib = uint64(r.Varint())
 		case 1288:
-			x.MemoryMib = uint64(r.varint())
+			x.MemoryMib = uint64(r.Varint())
 		case 1298:
-			x.MemoryMessage = r.string()
+			x.MemoryMessage = r.Text()
 		case 1440:
-			x.FromTemplate = r.varint() != 0
+			x.FromTemplate = r.Varint() != 0
 		case 1840:
-			x.AssignmentRevision = uint64(r.varint())
+			x.AssignmentRevision = uint64(r.Varint())
 		case 5680:
-			x.Replica = ReplicaState(r.varint())
+			x.Replica = ReplicaState(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VMStatus) shallow() *VMStatus {
+func (x *VMStatus) ShallowCopy() *VMStatus {
 	if x == nil {
 		return nil
 	}
@@ -6270,21 +1756,21 @@ func (x *VMStatus) shallow() *VMStatus {
 		FromTemplate:       x.FromTemplate,
 		AssignmentRevision: x.AssignmentRevision,
 		Replica:            x.Replica,
-		unknownFields:      cloneList(x.unknownFields),
+		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VMStatus) clone() *VMStatus {
-	if x = x.shallow(); x == nil {
+func (x *VMStatus) DeepCopy() *VMStatus {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.ChangeTime = cloneTimestamp(x.ChangeTime)
-	x.Boot = x.Boot.clone()
-	x.LastFailure = x.LastFailure.clone()
+	x.ChangeTime = wire.CloneTimestamp(x.ChangeTime)
+	x.Boot = x.Boot.DeepCopy()
+	x.LastFailure = x.LastFailure.DeepCopy()
 	return x
 }
 
-func (x *VMStatus) equal(y *VMStatus) bool {
+func (x *VMStatus) EqualTo(y *VMStatus) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -6294,25 +1780,25 @@ func (x *VMStatus) equal(y *VMStatus) bool {
 		x.Attempt == y.Attempt &&
 		x.ExitCode == y.ExitCode &&
 		x.Failures == y.Failures &&
-		equalTimestamp(x.ChangeTime, y.ChangeTime) &&
+		wire.EqualTime(x.ChangeTime, y.ChangeTime) &&
 		x.Sequence == y.Sequence &&
 		x.SpecGeneration == y.SpecGeneration &&
 		x.BuiltGeneration == y.BuiltGeneration &&
 		x.BuildMessage == y.BuildMessage &&
 		x.Health == y.Health &&
 		x.HealthMessage == y.HealthMessage &&
-		x.Boot.equal(y.Boot) &&
-		x.LastFailure.equal(y.LastFailure) &&
+		x.Boot.EqualTo(y.Boot) &&
+		x.LastFailure.EqualTo(y.LastFailure) &&
 		x.BootedMemoryMib == y.BootedMemoryMib &&
 		x.MemoryMib == y.MemoryMib &&
 		x.MemoryMessage == y.MemoryMessage &&
 		x.FromTemplate == y.FromTemplate &&
 		x.AssignmentRevision == y.AssignmentRevision &&
 		x.Replica == y.Replica &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Failure) sizeWire() (n int) {
+func (x *Failure) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6329,65 +1815,65 @@ func (x *Failure) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.ExitCode))
 	}
 	if x.Time != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.Time))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.Time))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Failure) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Failure) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Time != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.Time)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.Time)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.ExitCode != 0 {
-		i = putVarint(b, i, uint64(x.ExitCode))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.ExitCode))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Reason) > 0 {
-		i = putString(b, i, x.Reason)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Reason)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Failure) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Failure) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 18:
-			x.Reason = r.string()
+			x.Reason = r.Text()
 		case 26:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 32:
-			x.ExitCode = int32(r.varint())
+			x.ExitCode = int32(r.Varint())
 		case 42:
-			r.require(x.Time == nil)
-			x.Time = r.timestamp()
+			r.Require(x.Time == nil)
+			x.Time = r.Timestamp()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Failure) shallow() *Failure {
+func (x *Failure) ShallowCopy() *Failure {
 	if x == nil {
 		return nil
 	}
@@ -6397,19 +1883,19 @@ func (x *Failure) shallow() *Failure {
 		Message:       x.Message,
 		ExitCode:      x.ExitCode,
 		Time:          x.Time,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Failure) clone() *Failure {
-	if x = x.shallow(); x == nil {
+func (x *Failure) DeepCopy() *Failure {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Time = cloneTimestamp(x.Time)
+	x.Time = wire.CloneTimestamp(x.Time)
 	return x
 }
 
-func (x *Failure) equal(y *Failure) bool {
+func (x *Failure) EqualTo(y *Failure) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -6417,11 +1903,11 @@ func (x *Failure) equal(y *Failure) bool {
 		x.Reason == y.Reason &&
 		x.Message == y.Message &&
 		x.ExitCode == y.ExitCode &&
-		equalTimestamp(x.Time, y.Time) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.Time, y.Time) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VM) sizeWire() (n int) {
+func (x *VM) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -6432,7 +1918,7 @@ func (x *VM) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.Run {
 		n += 1 + 1
@@ -6444,13 +1930,13 @@ func (x *VM) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Placement != nil {
-		n += 1 + protowire.SizeBytes(x.Placement.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Placement.SizeWire())
 	}
 	if x.Status != nil {
-		n += 1 + protowire.SizeBytes(x.Status.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Status.SizeWire())
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
@@ -6462,10 +1948,10 @@ func (x *VM) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.SpecGeneration))
 	}
 	if x.Pins != nil {
-		n += 1 + protowire.SizeBytes(x.Pins.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Pins.SizeWire())
 	}
 	if x.Runner != nil {
-		n += 1 + protowire.SizeBytes(x.Runner.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Runner.SizeWire())
 	}
 	if x.RestartWhenBuilt {
 		n += 2 + 1
@@ -6490,34 +1976,34 @@ func (x *VM) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.PauseSession))
 	}
 	for _, v := range x.Attachments {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.EndpointRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.EndpointRevision))
 	}
 	for _, v := range x.PortConflicts {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Migration != nil {
-		n += 2 + protowire.SizeBytes(x.Migration.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Migration.SizeWire())
 	}
 	for _, v := range x.Volumes {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.DeleteVolumes {
 		n += 2 + 1
 	}
 	if x.Restore != nil {
-		n += 2 + protowire.SizeBytes(x.Restore.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Restore.SizeWire())
 	}
 	for _, v := range x.Disks {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Searching {
 		n += 2 + 1
 	}
 	if x.Found != nil {
-		n += 2 + protowire.SizeBytes(x.Found.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Found.SizeWire())
 	}
 	if x.SearchIncomplete {
 		n += 2 + 1
@@ -6529,25 +2015,25 @@ func (x *VM) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.FailedMigration))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
 	}
 	if x.WrittenSpec != nil {
-		n += 2 + protowire.SizeBytes(x.WrittenSpec.sizeWire())
+		n += 2 + protowire.SizeBytes(x.WrittenSpec.SizeWire())
 	}
 	if x.RestartMark != nil {
-		n += 2 + protowire.SizeBytes(x.RestartMark.sizeWire())
+		n += 2 + protowire.SizeBytes(x.RestartMark.SizeWire())
 	}
 	if x.SpecRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SpecRevision))
 	}
 	if x.HostLoss != nil {
-		n += 2 + protowire.SizeBytes(x.HostLoss.sizeWire())
+		n += 2 + protowire.SizeBytes(x.HostLoss.SizeWire())
 	}
 	for _, v := range x.StartFailures {
-		n += 2 + protowire.SizeBytes(v.sizeWire())
+		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.FinishedRun != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.FinishedRun))
@@ -6566,7 +2052,7 @@ func (x *VM) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(x.DeletedBy))
 	}
 	if x.PowerOrder != nil {
-		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
+		n += 2 + protowire.SizeBytes(x.PowerOrder.SizeWire())
 	}
 	if len(x.StandInFor) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.StandInFor))
@@ -6577,409 +2063,409 @@ func (x *VM) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VM) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VM) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.KeepDisks {
-		i = putBool(b, i, x.KeepDisks)
-		i = putVarint(b, i, 5760)
+		i = wire.PutBool(b, i, x.KeepDisks)
+		i = wire.PutVarint(b, i, 5760)
 	}
 	if len(x.StandInFor) > 0 {
-		i = putString(b, i, x.StandInFor)
-		i = putVarint(b, i, 5682)
+		i = wire.PutString(b, i, x.StandInFor)
+		i = wire.PutVarint(b, i, 5682)
 	}
 	if x.PowerOrder != nil {
 		{
 			end := i
-			i = x.PowerOrder.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.PowerOrder.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 3282)
+		i = wire.PutVarint(b, i, 3282)
 	}
 	if len(x.DeletedBy) > 0 {
-		i = putString(b, i, x.DeletedBy)
-		i = putVarint(b, i, 3202)
+		i = wire.PutString(b, i, x.DeletedBy)
+		i = wire.PutVarint(b, i, 3202)
 	}
 	if len(x.CopyNodes) > 0 {
 		end := i
 		for k := len(x.CopyNodes) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.CopyNodes[k]))
+			i = wire.PutVarint(b, i, uint64(x.CopyNodes[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 3042)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 3042)
 	}
 	if x.Deallocated {
-		i = putBool(b, i, x.Deallocated)
-		i = putVarint(b, i, 1968)
+		i = wire.PutBool(b, i, x.Deallocated)
+		i = wire.PutVarint(b, i, 1968)
 	}
 	if x.FinishedRun != 0 {
-		i = putVarint(b, i, uint64(x.FinishedRun))
-		i = putVarint(b, i, 1960)
+		i = wire.PutVarint(b, i, uint64(x.FinishedRun))
+		i = wire.PutVarint(b, i, 1960)
 	}
 	for k := len(x.StartFailures) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.StartFailures[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.StartFailures[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1930)
+		i = wire.PutVarint(b, i, 1930)
 	}
 	if x.HostLoss != nil {
 		{
 			end := i
-			i = x.HostLoss.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.HostLoss.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1922)
+		i = wire.PutVarint(b, i, 1922)
 	}
 	if x.SpecRevision != 0 {
-		i = putVarint(b, i, uint64(x.SpecRevision))
-		i = putVarint(b, i, 1872)
+		i = wire.PutVarint(b, i, uint64(x.SpecRevision))
+		i = wire.PutVarint(b, i, 1872)
 	}
 	if x.RestartMark != nil {
 		{
 			end := i
-			i = x.RestartMark.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.RestartMark.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1866)
+		i = wire.PutVarint(b, i, 1866)
 	}
 	if x.WrittenSpec != nil {
 		{
 			end := i
-			i = x.WrittenSpec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.WrittenSpec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1858)
+		i = wire.PutVarint(b, i, 1858)
 	}
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.FailedMigration != 0 {
-		i = putVarint(b, i, uint64(x.FailedMigration))
-		i = putVarint(b, i, 1640)
+		i = wire.PutVarint(b, i, uint64(x.FailedMigration))
+		i = wire.PutVarint(b, i, 1640)
 	}
 	if x.FoundHandedOver != 0 {
-		i = putVarint(b, i, uint64(x.FoundHandedOver))
-		i = putVarint(b, i, 1632)
+		i = wire.PutVarint(b, i, uint64(x.FoundHandedOver))
+		i = wire.PutVarint(b, i, 1632)
 	}
 	if x.SearchIncomplete {
-		i = putBool(b, i, x.SearchIncomplete)
-		i = putVarint(b, i, 1624)
+		i = wire.PutBool(b, i, x.SearchIncomplete)
+		i = wire.PutVarint(b, i, 1624)
 	}
 	if x.Found != nil {
 		{
 			end := i
-			i = x.Found.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Found.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1618)
+		i = wire.PutVarint(b, i, 1618)
 	}
 	if x.Searching {
-		i = putBool(b, i, x.Searching)
-		i = putVarint(b, i, 1608)
+		i = wire.PutBool(b, i, x.Searching)
+		i = wire.PutVarint(b, i, 1608)
 	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Disks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Disks[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1602)
+		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.Restore != nil {
 		{
 			end := i
-			i = x.Restore.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Restore.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1122)
+		i = wire.PutVarint(b, i, 1122)
 	}
 	if x.DeleteVolumes {
-		i = putBool(b, i, x.DeleteVolumes)
-		i = putVarint(b, i, 968)
+		i = wire.PutBool(b, i, x.DeleteVolumes)
+		i = wire.PutVarint(b, i, 968)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 962)
+		i = wire.PutVarint(b, i, 962)
 	}
 	if x.Migration != nil {
 		{
 			end := i
-			i = x.Migration.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Migration.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 802)
+		i = wire.PutVarint(b, i, 802)
 	}
 	for k := len(x.PortConflicts) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.PortConflicts[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.PortConflicts[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 658)
+		i = wire.PutVarint(b, i, 658)
 	}
 	if x.EndpointRevision != 0 {
-		i = putVarint(b, i, uint64(x.EndpointRevision))
-		i = putVarint(b, i, 648)
+		i = wire.PutVarint(b, i, uint64(x.EndpointRevision))
+		i = wire.PutVarint(b, i, 648)
 	}
 	for k := len(x.Attachments) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Attachments[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Attachments[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 642)
+		i = wire.PutVarint(b, i, 642)
 	}
 	if x.PauseSession != 0 {
-		i = putVarint(b, i, uint64(x.PauseSession))
-		i = putVarint(b, i, 168)
+		i = wire.PutVarint(b, i, uint64(x.PauseSession))
+		i = wire.PutVarint(b, i, 168)
 	}
 	if x.PauseRevision != 0 {
-		i = putVarint(b, i, uint64(x.PauseRevision))
-		i = putVarint(b, i, 160)
+		i = wire.PutVarint(b, i, uint64(x.PauseRevision))
+		i = wire.PutVarint(b, i, 160)
 	}
 	if x.Paused {
-		i = putBool(b, i, x.Paused)
-		i = putVarint(b, i, 152)
+		i = wire.PutBool(b, i, x.Paused)
+		i = wire.PutVarint(b, i, 152)
 	}
 	if x.Fresh {
-		i = putBool(b, i, x.Fresh)
-		i = putVarint(b, i, 144)
+		i = wire.PutBool(b, i, x.Fresh)
+		i = wire.PutVarint(b, i, 144)
 	}
 	if len(x.PreparedNodes) > 0 {
 		end := i
 		for k := len(x.PreparedNodes) - 1; k >= 0; k-- {
-			i = putVarint(b, i, uint64(x.PreparedNodes[k]))
+			i = wire.PutVarint(b, i, uint64(x.PreparedNodes[k]))
 		}
-		i = putVarint(b, i, uint64(end-i))
-		i = putVarint(b, i, 138)
+		i = wire.PutVarint(b, i, uint64(end-i))
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.RestartWhenBuilt {
-		i = putBool(b, i, x.RestartWhenBuilt)
-		i = putVarint(b, i, 128)
+		i = wire.PutBool(b, i, x.RestartWhenBuilt)
+		i = wire.PutVarint(b, i, 128)
 	}
 	if x.Runner != nil {
 		{
 			end := i
-			i = x.Runner.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 114)
+		i = wire.PutVarint(b, i, 114)
 	}
 	if x.Pins != nil {
 		{
 			end := i
-			i = x.Pins.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	}
 	if x.SpecGeneration != 0 {
-		i = putVarint(b, i, uint64(x.SpecGeneration))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.SpecGeneration))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if x.AssignmentRevision != 0 {
-		i = putVarint(b, i, uint64(x.AssignmentRevision))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.AssignmentRevision))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Status != nil {
 		{
 			end := i
-			i = x.Status.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Status.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Placement != nil {
 		{
 			end := i
-			i = x.Placement.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Placement.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.Deleting {
-		i = putBool(b, i, x.Deleting)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Deleting)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.RunGeneration != 0 {
-		i = putVarint(b, i, uint64(x.RunGeneration))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.RunGeneration))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Run {
-		i = putBool(b, i, x.Run)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Run)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VM) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VM) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 26:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VMSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 32:
-			x.Run = r.varint() != 0
+			x.Run = r.Varint() != 0
 		case 40:
-			x.RunGeneration = uint32(r.varint())
+			x.RunGeneration = uint32(r.Varint())
 		case 48:
-			x.Deleting = r.varint() != 0
+			x.Deleting = r.Varint() != 0
 		case 3202:
-			x.DeletedBy = r.string()
+			x.DeletedBy = r.Text()
 		case 58:
-			r.require(x.Placement == nil)
-			x.Placement = readInto(new(Placement), r.nested())
+			r.Require(x.Placement == nil)
+			x.Placement = wire.ReadInto(new(Placement), r.Nested())
 		case 66:
-			r.require(x.Status == nil)
-			x.Status = readInto(new(VMStatus), r.nested())
+			r.Require(x.Status == nil)
+			x.Status = wire.ReadInto(new(VMStatus), r.Nested())
 		case 74:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 80:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 88:
-			x.AssignmentRevision = uint64(r.varint())
+			x.AssignmentRevision = uint64(r.Varint())
 		case 96:
-			x.SpecGeneration = uint32(r.varint())
+			x.SpecGeneration = uint32(r.Varint())
 		case 106:
-			r.require(x.Pins == nil)
-			x.Pins = readInto(new(Pins), r.nested())
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
 		case 114:
-			r.require(x.Runner == nil)
-			x.Runner = readInto(new(Runner), r.nested())
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		case 128:
-			x.RestartWhenBuilt = r.varint() != 0
+			x.RestartWhenBuilt = r.Varint() != 0
 		case 138:
-			for r := r.nested(); len(r.b) > 0; {
-				x.PreparedNodes = append(x.PreparedNodes, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.PreparedNodes = append(x.PreparedNodes, uint64(r.Varint()))
 			}
 		case 144:
-			x.Fresh = r.varint() != 0
+			x.Fresh = r.Varint() != 0
 		case 152:
-			x.Paused = r.varint() != 0
+			x.Paused = r.Varint() != 0
 		case 160:
-			x.PauseRevision = uint64(r.varint())
+			x.PauseRevision = uint64(r.Varint())
 		case 168:
-			x.PauseSession = uint64(r.varint())
+			x.PauseSession = uint64(r.Varint())
 		case 642:
-			x.Attachments = append(x.Attachments, readInto(new(Attachment), r.nested()))
+			x.Attachments = append(x.Attachments, wire.ReadInto(new(Attachment), r.Nested()))
 		case 962:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeHold), r.nested()))
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeHold), r.Nested()))
 		case 968:
-			x.DeleteVolumes = r.varint() != 0
+			x.DeleteVolumes = r.Varint() != 0
 		case 5760:
-			x.KeepDisks = r.varint() != 0
+			x.KeepDisks = r.Varint() != 0
 		case 1122:
-			r.require(x.Restore == nil)
-			x.Restore = readInto(new(RestoreFrom), r.nested())
+			r.Require(x.Restore == nil)
+			x.Restore = wire.ReadInto(new(RestoreFrom), r.Nested())
 		case 802:
-			r.require(x.Migration == nil)
-			x.Migration = readInto(new(Migration), r.nested())
+			r.Require(x.Migration == nil)
+			x.Migration = wire.ReadInto(new(Migration), r.Nested())
 		case 1602:
-			x.Disks = append(x.Disks, readInto(new(VMDisk), r.nested()))
+			x.Disks = append(x.Disks, wire.ReadInto(new(VMDisk), r.Nested()))
 		case 1608:
-			x.Searching = r.varint() != 0
+			x.Searching = r.Varint() != 0
 		case 1618:
-			r.require(x.Found == nil)
-			x.Found = readInto(new(Incarnation), r.nested())
+			r.Require(x.Found == nil)
+			x.Found = wire.ReadInto(new(Incarnation), r.Nested())
 		case 1624:
-			x.SearchIncomplete = r.varint() != 0
+			x.SearchIncomplete = r.Varint() != 0
 		case 1632:
-			x.FoundHandedOver = uint64(r.varint())
+			x.FoundHandedOver = uint64(r.Varint())
 		case 1640:
-			x.FailedMigration = uint64(r.varint())
+			x.FailedMigration = uint64(r.Varint())
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		case 1858:
-			r.require(x.WrittenSpec == nil)
-			x.WrittenSpec = readInto(new(VMSpec), r.nested())
+			r.Require(x.WrittenSpec == nil)
+			x.WrittenSpec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 1866:
-			r.require(x.RestartMark == nil)
-			x.RestartMark = readInto(new(RestartMark), r.nested())
+			r.Require(x.RestartMark == nil)
+			x.RestartMark = wire.ReadInto(new(RestartMark), r.Nested())
 		case 1872:
-			x.SpecRevision = uint64(r.varint())
+			x.SpecRevision = uint64(r.Varint())
 		case 1922:
-			r.require(x.HostLoss == nil)
-			x.HostLoss = readInto(new(HostLoss), r.nested())
+			r.Require(x.HostLoss == nil)
+			x.HostLoss = wire.ReadInto(new(HostLoss), r.Nested())
 		case 1930:
-			x.StartFailures = append(x.StartFailures, readInto(new(StartFailure), r.nested()))
+			x.StartFailures = append(x.StartFailures, wire.ReadInto(new(StartFailure), r.Nested()))
 		case 1960:
-			x.FinishedRun = uint32(r.varint())
+			x.FinishedRun = uint32(r.Varint())
 		case 648:
-			x.EndpointRevision = uint64(r.varint())
+			x.EndpointRevision = uint64(r.Varint())
 		case 658:
-			x.PortConflicts = append(x.PortConflicts, readInto(new(PortConflict), r.nested()))
+			x.PortConflicts = append(x.PortConflicts, wire.ReadInto(new(PortConflict), r.Nested()))
 		case 3042:
-			for r := r.nested(); len(r.b) > 0; {
-				x.CopyNodes = append(x.CopyNodes, uint64(r.varint()))
+			for r := r.Nested(); r.More(); {
+				x.CopyNodes = append(x.CopyNodes, uint64(r.Varint()))
 			}
 		case 1968:
-			x.Deallocated = r.varint() != 0
+			x.Deallocated = r.Varint() != 0
 		case 3282:
-			r.require(x.PowerOrder == nil)
-			x.PowerOrder = readInto(new(PowerOrder), r.nested())
+			r.Require(x.PowerOrder == nil)
+			x.PowerOrder = wire.ReadInto(new(PowerOrder), r.Nested())
 		case 5682:
-			x.StandInFor = r.string()
+			x.StandInFor = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VM) shallow() *VM {
+func (x *VM) ShallowCopy() *VM {
 	if x == nil {
 		return nil
 	}
@@ -6999,19 +2485,19 @@ func (x *VM) shallow() *VM {
 		Pins:               x.Pins,
 		Runner:             x.Runner,
 		RestartWhenBuilt:   x.RestartWhenBuilt,
-		PreparedNodes:      cloneList(x.PreparedNodes),
+		PreparedNodes:      wire.CloneList(x.PreparedNodes),
 		Fresh:              x.Fresh,
 		Paused:             x.Paused,
 		PauseRevision:      x.PauseRevision,
 		PauseSession:       x.PauseSession,
-		Attachments:        cloneList(x.Attachments),
+		Attachments:        wire.CloneList(x.Attachments),
 		EndpointRevision:   x.EndpointRevision,
-		PortConflicts:      cloneList(x.PortConflicts),
+		PortConflicts:      wire.CloneList(x.PortConflicts),
 		Migration:          x.Migration,
-		Volumes:            cloneList(x.Volumes),
+		Volumes:            wire.CloneList(x.Volumes),
 		DeleteVolumes:      x.DeleteVolumes,
 		Restore:            x.Restore,
-		Disks:              cloneList(x.Disks),
+		Disks:              wire.CloneList(x.Disks),
 		Searching:          x.Searching,
 		Found:              x.Found,
 		SearchIncomplete:   x.SearchIncomplete,
@@ -7023,55 +2509,55 @@ func (x *VM) shallow() *VM {
 		RestartMark:        x.RestartMark,
 		SpecRevision:       x.SpecRevision,
 		HostLoss:           x.HostLoss,
-		StartFailures:      cloneList(x.StartFailures),
+		StartFailures:      wire.CloneList(x.StartFailures),
 		FinishedRun:        x.FinishedRun,
 		Deallocated:        x.Deallocated,
-		CopyNodes:          cloneList(x.CopyNodes),
+		CopyNodes:          wire.CloneList(x.CopyNodes),
 		DeletedBy:          x.DeletedBy,
 		PowerOrder:         x.PowerOrder,
 		StandInFor:         x.StandInFor,
 		KeepDisks:          x.KeepDisks,
-		unknownFields:      cloneList(x.unknownFields),
+		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VM) clone() *VM {
-	if x = x.shallow(); x == nil {
+func (x *VM) DeepCopy() *VM {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.Placement = x.Placement.clone()
-	x.Status = x.Status.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
-	x.Pins = x.Pins.clone()
-	x.Runner = x.Runner.clone()
+	x.Spec = x.Spec.DeepCopy()
+	x.Placement = x.Placement.DeepCopy()
+	x.Status = x.Status.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
+	x.Pins = x.Pins.DeepCopy()
+	x.Runner = x.Runner.DeepCopy()
 	for i, v := range x.Attachments {
-		x.Attachments[i] = v.clone()
+		x.Attachments[i] = v.DeepCopy()
 	}
 	for i, v := range x.PortConflicts {
-		x.PortConflicts[i] = v.clone()
+		x.PortConflicts[i] = v.DeepCopy()
 	}
-	x.Migration = x.Migration.clone()
+	x.Migration = x.Migration.DeepCopy()
 	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
+		x.Volumes[i] = v.DeepCopy()
 	}
-	x.Restore = x.Restore.clone()
+	x.Restore = x.Restore.DeepCopy()
 	for i, v := range x.Disks {
-		x.Disks[i] = v.clone()
+		x.Disks[i] = v.DeepCopy()
 	}
-	x.Found = x.Found.clone()
-	x.Tags = x.Tags.clone()
-	x.WrittenSpec = x.WrittenSpec.clone()
-	x.RestartMark = x.RestartMark.clone()
-	x.HostLoss = x.HostLoss.clone()
+	x.Found = x.Found.DeepCopy()
+	x.Tags = x.Tags.DeepCopy()
+	x.WrittenSpec = x.WrittenSpec.DeepCopy()
+	x.RestartMark = x.RestartMark.DeepCopy()
+	x.HostLoss = x.HostLoss.DeepCopy()
 	for i, v := range x.StartFailures {
-		x.StartFailures[i] = v.clone()
+		x.StartFailures[i] = v.DeepCopy()
 	}
-	x.PowerOrder = x.PowerOrder.clone()
+	x.PowerOrder = x.PowerOrder.DeepCopy()
 	return x
 }
 
-func (x *VM) equal(y *VM) bool {
+func (x *VM) EqualTo(y *VM) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7087,7 +2573,7 @@ func (x *VM) equal(y *VM) bool {
 		return false
 	}
 	for i, v := range x.Attachments {
-		if !(v.equal(y.Attachments[i])) {
+		if !(v.EqualTo(y.Attachments[i])) {
 			return false
 		}
 	}
@@ -7095,7 +2581,7 @@ func (x *VM) equal(y *VM) bool {
 		return false
 	}
 	for i, v := range x.PortConflicts {
-		if !(v.equal(y.PortConflicts[i])) {
+		if !(v.EqualTo(y.PortConflicts[i])) {
 			return false
 		}
 	}
@@ -7103,7 +2589,7 @@ func (x *VM) equal(y *VM) bool {
 		return false
 	}
 	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
+		if !(v.EqualTo(y.Volumes[i])) {
 			return false
 		}
 	}
@@ -7111,7 +2597,7 @@ func (x *VM) equal(y *VM) bool {
 		return false
 	}
 	for i, v := range x.Disks {
-		if !(v.equal(y.Disks[i])) {
+		if !(v.EqualTo(y.Disks[i])) {
 			return false
 		}
 	}
@@ -7119,7 +2605,7 @@ func (x *VM) equal(y *VM) bool {
 		return false
 	}
 	for i, v := range x.StartFailures {
-		if !(v.equal(y.StartFailures[i])) {
+		if !(v.EqualTo(y.StartFailures[i])) {
 			return false
 		}
 	}
@@ -7133,48 +2619,48 @@ func (x *VM) equal(y *VM) bool {
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.Run == y.Run &&
 		x.RunGeneration == y.RunGeneration &&
 		x.Deleting == y.Deleting &&
-		x.Placement.equal(y.Placement) &&
-		x.Status.equal(y.Status) &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Placement.EqualTo(y.Placement) &&
+		x.Status.EqualTo(y.Status) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
 		x.AssignmentRevision == y.AssignmentRevision &&
 		x.SpecGeneration == y.SpecGeneration &&
-		x.Pins.equal(y.Pins) &&
-		x.Runner.equal(y.Runner) &&
+		x.Pins.EqualTo(y.Pins) &&
+		x.Runner.EqualTo(y.Runner) &&
 		x.RestartWhenBuilt == y.RestartWhenBuilt &&
 		x.Fresh == y.Fresh &&
 		x.Paused == y.Paused &&
 		x.PauseRevision == y.PauseRevision &&
 		x.PauseSession == y.PauseSession &&
 		x.EndpointRevision == y.EndpointRevision &&
-		x.Migration.equal(y.Migration) &&
+		x.Migration.EqualTo(y.Migration) &&
 		x.DeleteVolumes == y.DeleteVolumes &&
-		x.Restore.equal(y.Restore) &&
+		x.Restore.EqualTo(y.Restore) &&
 		x.Searching == y.Searching &&
-		x.Found.equal(y.Found) &&
+		x.Found.EqualTo(y.Found) &&
 		x.SearchIncomplete == y.SearchIncomplete &&
 		x.FoundHandedOver == y.FoundHandedOver &&
 		x.FailedMigration == y.FailedMigration &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
-		x.WrittenSpec.equal(y.WrittenSpec) &&
-		x.RestartMark.equal(y.RestartMark) &&
+		x.WrittenSpec.EqualTo(y.WrittenSpec) &&
+		x.RestartMark.EqualTo(y.RestartMark) &&
 		x.SpecRevision == y.SpecRevision &&
-		x.HostLoss.equal(y.HostLoss) &&
+		x.HostLoss.EqualTo(y.HostLoss) &&
 		x.FinishedRun == y.FinishedRun &&
 		x.Deallocated == y.Deallocated &&
 		x.DeletedBy == y.DeletedBy &&
-		x.PowerOrder.equal(y.PowerOrder) &&
+		x.PowerOrder.EqualTo(y.PowerOrder) &&
 		x.StandInFor == y.StandInFor &&
 		x.KeepDisks == y.KeepDisks &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *PowerOrder) sizeWire() (n int) {
+func (x *PowerOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7193,49 +2679,49 @@ func (x *PowerOrder) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *PowerOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PowerOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.AwaitClient {
-		i = putBool(b, i, x.AwaitClient)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.AwaitClient)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.StopGraceMs != nil {
-		i = putVarint(b, i, uint64(*x.StopGraceMs))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(*x.StopGraceMs))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.RunGeneration != 0 {
-		i = putVarint(b, i, uint64(x.RunGeneration))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.RunGeneration))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *PowerOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *PowerOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 16:
-			x.RunGeneration = uint32(r.varint())
+			x.RunGeneration = uint32(r.Varint())
 		case 24:
-			x.StopGraceMs = new(uint32(r.varint()))
+			x.StopGraceMs = new(uint32(r.Varint()))
 		case 32:
-			x.AwaitClient = r.varint() != 0
+			x.AwaitClient = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *PowerOrder) shallow() *PowerOrder {
+func (x *PowerOrder) ShallowCopy() *PowerOrder {
 	if x == nil {
 		return nil
 	}
@@ -7244,30 +2730,30 @@ func (x *PowerOrder) shallow() *PowerOrder {
 		RunGeneration: x.RunGeneration,
 		StopGraceMs:   x.StopGraceMs,
 		AwaitClient:   x.AwaitClient,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *PowerOrder) clone() *PowerOrder {
-	if x = x.shallow(); x == nil {
+func (x *PowerOrder) DeepCopy() *PowerOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.StopGraceMs = cloneOptional(x.StopGraceMs)
+	x.StopGraceMs = wire.CloneOptional(x.StopGraceMs)
 	return x
 }
 
-func (x *PowerOrder) equal(y *PowerOrder) bool {
+func (x *PowerOrder) EqualTo(y *PowerOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Revision == y.Revision &&
 		x.RunGeneration == y.RunGeneration &&
-		equalOptional(x.StopGraceMs, y.StopGraceMs) &&
+		wire.EqualOptional(x.StopGraceMs, y.StopGraceMs) &&
 		x.AwaitClient == y.AwaitClient &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *HostLoss) sizeWire() (n int) {
+func (x *HostLoss) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7275,75 +2761,75 @@ func (x *HostLoss) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Node))
 	}
 	if x.Time != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.Time))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.Time))
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *HostLoss) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostLoss) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Time != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.Time)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.Time)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *HostLoss) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *HostLoss) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 18:
-			r.require(x.Time == nil)
-			x.Time = r.timestamp()
+			r.Require(x.Time == nil)
+			x.Time = r.Timestamp()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *HostLoss) shallow() *HostLoss {
+func (x *HostLoss) ShallowCopy() *HostLoss {
 	if x == nil {
 		return nil
 	}
 	return &HostLoss{
 		Node:          x.Node,
 		Time:          x.Time,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *HostLoss) clone() *HostLoss {
-	if x = x.shallow(); x == nil {
+func (x *HostLoss) DeepCopy() *HostLoss {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Time = cloneTimestamp(x.Time)
+	x.Time = wire.CloneTimestamp(x.Time)
 	return x
 }
 
-func (x *HostLoss) equal(y *HostLoss) bool {
+func (x *HostLoss) EqualTo(y *HostLoss) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Node == y.Node &&
-		equalTimestamp(x.Time, y.Time) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualTime(x.Time, y.Time) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *StartFailure) sizeWire() (n int) {
+func (x *StartFailure) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7362,49 +2848,49 @@ func (x *StartFailure) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *StartFailure) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *StartFailure) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.LoggedTime != 0 {
-		i = putVarint(b, i, uint64(x.LoggedTime))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.LoggedTime))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *StartFailure) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *StartFailure) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 26:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 32:
-			x.LoggedTime = uint64(r.varint())
+			x.LoggedTime = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *StartFailure) shallow() *StartFailure {
+func (x *StartFailure) ShallowCopy() *StartFailure {
 	if x == nil {
 		return nil
 	}
@@ -7413,18 +2899,18 @@ func (x *StartFailure) shallow() *StartFailure {
 		Node:          x.Node,
 		Message:       x.Message,
 		LoggedTime:    x.LoggedTime,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *StartFailure) clone() *StartFailure {
-	if x = x.shallow(); x == nil {
+func (x *StartFailure) DeepCopy() *StartFailure {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *StartFailure) equal(y *StartFailure) bool {
+func (x *StartFailure) EqualTo(y *StartFailure) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7432,10 +2918,10 @@ func (x *StartFailure) equal(y *StartFailure) bool {
 		x.Node == y.Node &&
 		x.Message == y.Message &&
 		x.LoggedTime == y.LoggedTime &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Tags) sizeWire() (n int) {
+func (x *Tags) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7453,59 +2939,59 @@ func (x *Tags) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Tags) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Tags) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.LabelsRevision != 0 {
-		i = putVarint(b, i, uint64(x.LabelsRevision))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.LabelsRevision))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Annotations) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Annotations) {
+		for _, k := range wire.Backward(few[:0], x.Annotations) {
 			end := i
-			i = putString(b, i, x.Annotations[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 18)
+			i = wire.PutString(b, i, x.Annotations[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 18)
 		}
 	}
 	if len(x.Labels) > 0 {
 		var few [8]string
-		for _, k := range backward(few[:0], x.Labels) {
+		for _, k := range wire.Backward(few[:0], x.Labels) {
 			end := i
-			i = putString(b, i, x.Labels[k])
-			i = putVarint(b, i, 18)
-			i = putString(b, i, k)
-			i = putVarint(b, i, 10)
-			i = putVarint(b, i, uint64(end-i))
-			i = putVarint(b, i, 10)
+			i = wire.PutString(b, i, x.Labels[k])
+			i = wire.PutVarint(b, i, 18)
+			i = wire.PutString(b, i, k)
+			i = wire.PutVarint(b, i, 10)
+			i = wire.PutVarint(b, i, uint64(end-i))
+			i = wire.PutVarint(b, i, 10)
 		}
 	}
 	return i
 }
 
-func (x *Tags) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Tags) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.mapEntry(&x.Labels)
+			r.MapEntry(&x.Labels)
 		case 18:
-			r.mapEntry(&x.Annotations)
+			r.MapEntry(&x.Annotations)
 		case 24:
-			x.LabelsRevision = uint64(r.varint())
+			x.LabelsRevision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Tags) shallow() *Tags {
+func (x *Tags) ShallowCopy() *Tags {
 	if x == nil {
 		return nil
 	}
@@ -7513,30 +2999,30 @@ func (x *Tags) shallow() *Tags {
 		Labels:         x.Labels,
 		Annotations:    x.Annotations,
 		LabelsRevision: x.LabelsRevision,
-		unknownFields:  cloneList(x.unknownFields),
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Tags) clone() *Tags {
-	if x = x.shallow(); x == nil {
+func (x *Tags) DeepCopy() *Tags {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Labels = cloneMap(x.Labels)
-	x.Annotations = cloneMap(x.Annotations)
+	x.Labels = wire.CloneMap(x.Labels)
+	x.Annotations = wire.CloneMap(x.Annotations)
 	return x
 }
 
-func (x *Tags) equal(y *Tags) bool {
+func (x *Tags) EqualTo(y *Tags) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return equalMap(x.Labels, y.Labels) &&
-		equalMap(x.Annotations, y.Annotations) &&
+	return wire.EqualMap(x.Labels, y.Labels) &&
+		wire.EqualMap(x.Annotations, y.Annotations) &&
 		x.LabelsRevision == y.LabelsRevision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *RestartMark) sizeWire() (n int) {
+func (x *RestartMark) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7552,43 +3038,43 @@ func (x *RestartMark) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestartMark) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RestartMark) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Incarnation != 0 {
-		i = putVarint(b, i, uint64(x.Incarnation))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Incarnation))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *RestartMark) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *RestartMark) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Incarnation = uint64(r.varint())
+			x.Incarnation = uint64(r.Varint())
 		case 16:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 24:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *RestartMark) shallow() *RestartMark {
+func (x *RestartMark) ShallowCopy() *RestartMark {
 	if x == nil {
 		return nil
 	}
@@ -7596,28 +3082,28 @@ func (x *RestartMark) shallow() *RestartMark {
 		Incarnation:   x.Incarnation,
 		Attempt:       x.Attempt,
 		Revision:      x.Revision,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *RestartMark) clone() *RestartMark {
-	if x = x.shallow(); x == nil {
+func (x *RestartMark) DeepCopy() *RestartMark {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *RestartMark) equal(y *RestartMark) bool {
+func (x *RestartMark) EqualTo(y *RestartMark) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Incarnation == y.Incarnation &&
 		x.Attempt == y.Attempt &&
 		x.Revision == y.Revision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VMDisk) sizeWire() (n int) {
+func (x *VMDisk) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7637,7 +3123,7 @@ func (x *VMDisk) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.WrittenBy != nil {
-		n += 1 + protowire.SizeBytes(x.WrittenBy.sizeWire())
+		n += 1 + protowire.SizeBytes(x.WrittenBy.SizeWire())
 	}
 	if len(x.Missing) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Missing))
@@ -7657,96 +3143,96 @@ func (x *VMDisk) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VMDisk) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VMDisk) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.TakeOver) > 0 {
-		i = putString(b, i, x.TakeOver)
-		i = putVarint(b, i, 2402)
+		i = wire.PutString(b, i, x.TakeOver)
+		i = wire.PutVarint(b, i, 2402)
 	}
 	if x.Awaited {
-		i = putBool(b, i, x.Awaited)
-		i = putVarint(b, i, 80)
+		i = wire.PutBool(b, i, x.Awaited)
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Started {
-		i = putBool(b, i, x.Started)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.Started)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if len(x.Replaces) > 0 {
-		i = putString(b, i, x.Replaces)
-		i = putVarint(b, i, 66)
+		i = wire.PutString(b, i, x.Replaces)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if len(x.Missing) > 0 {
-		i = putString(b, i, x.Missing)
-		i = putVarint(b, i, 58)
+		i = wire.PutString(b, i, x.Missing)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.WrittenBy != nil {
 		{
 			end := i
-			i = x.WrittenBy.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.WrittenBy.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if x.Made {
-		i = putBool(b, i, x.Made)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Made)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VMDisk) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VMDisk) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 34:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 40:
-			x.Made = r.varint() != 0
+			x.Made = r.Varint() != 0
 		case 50:
-			r.require(x.WrittenBy == nil)
-			x.WrittenBy = readInto(new(Incarnation), r.nested())
+			r.Require(x.WrittenBy == nil)
+			x.WrittenBy = wire.ReadInto(new(Incarnation), r.Nested())
 		case 58:
-			x.Missing = r.string()
+			x.Missing = r.Text()
 		case 66:
-			x.Replaces = r.string()
+			x.Replaces = r.Text()
 		case 72:
-			x.Started = r.varint() != 0
+			x.Started = r.Varint() != 0
 		case 80:
-			x.Awaited = r.varint() != 0
+			x.Awaited = r.Varint() != 0
 		case 2402:
-			x.TakeOver = r.string()
+			x.TakeOver = r.Text()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VMDisk) shallow() *VMDisk {
+func (x *VMDisk) ShallowCopy() *VMDisk {
 	if x == nil {
 		return nil
 	}
@@ -7762,19 +3248,19 @@ func (x *VMDisk) shallow() *VMDisk {
 		Started:       x.Started,
 		Awaited:       x.Awaited,
 		TakeOver:      x.TakeOver,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VMDisk) clone() *VMDisk {
-	if x = x.shallow(); x == nil {
+func (x *VMDisk) DeepCopy() *VMDisk {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.WrittenBy = x.WrittenBy.clone()
+	x.WrittenBy = x.WrittenBy.DeepCopy()
 	return x
 }
 
-func (x *VMDisk) equal(y *VMDisk) bool {
+func (x *VMDisk) EqualTo(y *VMDisk) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -7783,16 +3269,16 @@ func (x *VMDisk) equal(y *VMDisk) bool {
 		x.NodeId == y.NodeId &&
 		x.Node == y.Node &&
 		x.Made == y.Made &&
-		x.WrittenBy.equal(y.WrittenBy) &&
+		x.WrittenBy.EqualTo(y.WrittenBy) &&
 		x.Missing == y.Missing &&
 		x.Replaces == y.Replaces &&
 		x.Started == y.Started &&
 		x.Awaited == y.Awaited &&
 		x.TakeOver == y.TakeOver &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Migration) sizeWire() (n int) {
+func (x *Migration) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -7806,7 +3292,7 @@ func (x *Migration) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Other != nil {
-		n += 1 + protowire.SizeBytes(x.Other.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Other.SizeWire())
 	}
 	if len(x.From) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.From))
@@ -7824,7 +3310,7 @@ func (x *Migration) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Progress != nil {
-		n += 1 + protowire.SizeBytes(x.Progress.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Progress.SizeWire())
 	}
 	if len(x.Principal) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Principal))
@@ -7833,10 +3319,10 @@ func (x *Migration) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Message))
 	}
 	if x.StartTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.StartTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.StartTime))
 	}
 	if x.EndTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.EndTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.EndTime))
 	}
 	if x.Deadline != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Deadline))
@@ -7859,165 +3345,165 @@ func (x *Migration) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Migration) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Migration) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Listening {
-		i = putBool(b, i, x.Listening)
-		i = putVarint(b, i, 3040)
+		i = wire.PutBool(b, i, x.Listening)
+		i = wire.PutVarint(b, i, 3040)
 	}
 	if x.OutcomeUnknown {
-		i = putBool(b, i, x.OutcomeUnknown)
-		i = putVarint(b, i, 152)
+		i = wire.PutBool(b, i, x.OutcomeUnknown)
+		i = wire.PutVarint(b, i, 152)
 	}
 	if x.AssignmentRevision != 0 {
-		i = putVarint(b, i, uint64(x.AssignmentRevision))
-		i = putVarint(b, i, 144)
+		i = wire.PutVarint(b, i, uint64(x.AssignmentRevision))
+		i = wire.PutVarint(b, i, 144)
 	}
 	if x.HandedOverAt != 0 {
-		i = putVarint(b, i, uint64(x.HandedOverAt))
-		i = putVarint(b, i, 136)
+		i = wire.PutVarint(b, i, uint64(x.HandedOverAt))
+		i = wire.PutVarint(b, i, 136)
 	}
 	if x.DowntimeMs != 0 {
-		i = putVarint(b, i, uint64(x.DowntimeMs))
-		i = putVarint(b, i, 128)
+		i = wire.PutVarint(b, i, uint64(x.DowntimeMs))
+		i = wire.PutVarint(b, i, 128)
 	}
 	if x.Deadline != 0 {
-		i = putVarint(b, i, uint64(x.Deadline))
-		i = putVarint(b, i, 120)
+		i = wire.PutVarint(b, i, uint64(x.Deadline))
+		i = wire.PutVarint(b, i, 120)
 	}
 	if x.EndTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.EndTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.EndTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 114)
+		i = wire.PutVarint(b, i, 114)
 	}
 	if x.StartTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.StartTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.StartTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 98)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 98)
 	}
 	if len(x.Principal) > 0 {
-		i = putString(b, i, x.Principal)
-		i = putVarint(b, i, 90)
+		i = wire.PutString(b, i, x.Principal)
+		i = wire.PutVarint(b, i, 90)
 	}
 	if x.Progress != nil {
 		{
 			end := i
-			i = x.Progress.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Progress.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.Loaded {
-		i = putBool(b, i, x.Loaded)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.Loaded)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Attempt != 0 {
-		i = putVarint(b, i, uint64(x.Attempt))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Attempt))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Wanted != 0 {
-		i = putVarint(b, i, uint64(x.Wanted))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Wanted))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if len(x.To) > 0 {
-		i = putString(b, i, x.To)
-		i = putVarint(b, i, 50)
+		i = wire.PutString(b, i, x.To)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.From) > 0 {
-		i = putString(b, i, x.From)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.From)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Other != nil {
 		{
 			end := i
-			i = x.Other.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Other.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 34)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Offline {
-		i = putBool(b, i, x.Offline)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Offline)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.State != 0 {
-		i = putVarint(b, i, uint64(x.State))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.State))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Id != 0 {
-		i = putVarint(b, i, uint64(x.Id))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Id))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Migration) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Migration) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Id = uint64(r.varint())
+			x.Id = uint64(r.Varint())
 		case 16:
-			x.State = MigrationState(r.varint())
+			x.State = MigrationState(r.Varint())
 		case 24:
-			x.Offline = r.varint() != 0
+			x.Offline = r.Varint() != 0
 		case 34:
-			r.require(x.Other == nil)
-			x.Other = readInto(new(Placement), r.nested())
+			r.Require(x.Other == nil)
+			x.Other = wire.ReadInto(new(Placement), r.Nested())
 		case 42:
-			x.From = r.string()
+			x.From = r.Text()
 		case 50:
-			x.To = r.string()
+			x.To = r.Text()
 		case 56:
-			x.Wanted = uint64(r.varint())
+			x.Wanted = uint64(r.Varint())
 		case 64:
-			x.Attempt = uint32(r.varint())
+			x.Attempt = uint32(r.Varint())
 		case 72:
-			x.Loaded = r.varint() != 0
+			x.Loaded = r.Varint() != 0
 		case 82:
-			r.require(x.Progress == nil)
-			x.Progress = readInto(new(MigrationProgress), r.nested())
+			r.Require(x.Progress == nil)
+			x.Progress = wire.ReadInto(new(MigrationProgress), r.Nested())
 		case 90:
-			x.Principal = r.string()
+			x.Principal = r.Text()
 		case 98:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 106:
-			r.require(x.StartTime == nil)
-			x.StartTime = r.timestamp()
+			r.Require(x.StartTime == nil)
+			x.StartTime = r.Timestamp()
 		case 114:
-			r.require(x.EndTime == nil)
-			x.EndTime = r.timestamp()
+			r.Require(x.EndTime == nil)
+			x.EndTime = r.Timestamp()
 		case 120:
-			x.Deadline = uint64(r.varint())
+			x.Deadline = uint64(r.Varint())
 		case 128:
-			x.DowntimeMs = uint32(r.varint())
+			x.DowntimeMs = uint32(r.Varint())
 		case 136:
-			x.HandedOverAt = uint64(r.varint())
+			x.HandedOverAt = uint64(r.Varint())
 		case 144:
-			x.AssignmentRevision = uint64(r.varint())
+			x.AssignmentRevision = uint64(r.Varint())
 		case 152:
-			x.OutcomeUnknown = r.varint() != 0
+			x.OutcomeUnknown = r.Varint() != 0
 		case 3040:
-			x.Listening = r.varint() != 0
+			x.Listening = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Migration) shallow() *Migration {
+func (x *Migration) ShallowCopy() *Migration {
 	if x == nil {
 		return nil
 	}
@@ -8042,49 +3528,49 @@ func (x *Migration) shallow() *Migration {
 		AssignmentRevision: x.AssignmentRevision,
 		OutcomeUnknown:     x.OutcomeUnknown,
 		Listening:          x.Listening,
-		unknownFields:      cloneList(x.unknownFields),
+		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Migration) clone() *Migration {
-	if x = x.shallow(); x == nil {
+func (x *Migration) DeepCopy() *Migration {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Other = x.Other.clone()
-	x.Progress = x.Progress.clone()
-	x.StartTime = cloneTimestamp(x.StartTime)
-	x.EndTime = cloneTimestamp(x.EndTime)
+	x.Other = x.Other.DeepCopy()
+	x.Progress = x.Progress.DeepCopy()
+	x.StartTime = wire.CloneTimestamp(x.StartTime)
+	x.EndTime = wire.CloneTimestamp(x.EndTime)
 	return x
 }
 
-func (x *Migration) equal(y *Migration) bool {
+func (x *Migration) EqualTo(y *Migration) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Id == y.Id &&
 		x.State == y.State &&
 		x.Offline == y.Offline &&
-		x.Other.equal(y.Other) &&
+		x.Other.EqualTo(y.Other) &&
 		x.From == y.From &&
 		x.To == y.To &&
 		x.Wanted == y.Wanted &&
 		x.Attempt == y.Attempt &&
 		x.Loaded == y.Loaded &&
-		x.Progress.equal(y.Progress) &&
+		x.Progress.EqualTo(y.Progress) &&
 		x.Principal == y.Principal &&
 		x.Message == y.Message &&
-		equalTimestamp(x.StartTime, y.StartTime) &&
-		equalTimestamp(x.EndTime, y.EndTime) &&
+		wire.EqualTime(x.StartTime, y.StartTime) &&
+		wire.EqualTime(x.EndTime, y.EndTime) &&
 		x.Deadline == y.Deadline &&
 		x.DowntimeMs == y.DowntimeMs &&
 		x.HandedOverAt == y.HandedOverAt &&
 		x.AssignmentRevision == y.AssignmentRevision &&
 		x.OutcomeUnknown == y.OutcomeUnknown &&
 		x.Listening == y.Listening &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *MigrationProgress) sizeWire() (n int) {
+func (x *MigrationProgress) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8100,43 +3586,43 @@ func (x *MigrationProgress) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *MigrationProgress) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MigrationProgress) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ExpectedDowntimeMs != 0 {
-		i = putVarint(b, i, uint64(x.ExpectedDowntimeMs))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.ExpectedDowntimeMs))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.LeftBytes != 0 {
-		i = putVarint(b, i, uint64(x.LeftBytes))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.LeftBytes))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.SentBytes != 0 {
-		i = putVarint(b, i, uint64(x.SentBytes))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.SentBytes))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *MigrationProgress) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *MigrationProgress) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.SentBytes = uint64(r.varint())
+			x.SentBytes = uint64(r.Varint())
 		case 16:
-			x.LeftBytes = uint64(r.varint())
+			x.LeftBytes = uint64(r.Varint())
 		case 24:
-			x.ExpectedDowntimeMs = uint32(r.varint())
+			x.ExpectedDowntimeMs = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *MigrationProgress) shallow() *MigrationProgress {
+func (x *MigrationProgress) ShallowCopy() *MigrationProgress {
 	if x == nil {
 		return nil
 	}
@@ -8144,28 +3630,28 @@ func (x *MigrationProgress) shallow() *MigrationProgress {
 		SentBytes:          x.SentBytes,
 		LeftBytes:          x.LeftBytes,
 		ExpectedDowntimeMs: x.ExpectedDowntimeMs,
-		unknownFields:      cloneList(x.unknownFields),
+		unknownFields:      wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *MigrationProgress) clone() *MigrationProgress {
-	if x = x.shallow(); x == nil {
+func (x *MigrationProgress) DeepCopy() *MigrationProgress {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *MigrationProgress) equal(y *MigrationProgress) bool {
+func (x *MigrationProgress) EqualTo(y *MigrationProgress) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.SentBytes == y.SentBytes &&
 		x.LeftBytes == y.LeftBytes &&
 		x.ExpectedDowntimeMs == y.ExpectedDowntimeMs &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Verdict) sizeWire() (n int) {
+func (x *Verdict) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -8190,61 +3676,61 @@ func (x *Verdict) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Verdict) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Verdict) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Load != 0 {
-		i = putVarint(b, i, uint64(x.Load))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.Load))
+		i = wire.PutVarint(b, i, 48)
 	}
 	for k := len(x.Reasons) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Reasons[k])
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Reasons[k])
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Chosen {
-		i = putBool(b, i, x.Chosen)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Chosen)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Fits {
-		i = putBool(b, i, x.Fits)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Fits)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Verdict) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Verdict) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 18:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 24:
-			x.Fits = r.varint() != 0
+			x.Fits = r.Varint() != 0
 		case 32:
-			x.Chosen = r.varint() != 0
+			x.Chosen = r.Varint() != 0
 		case 42:
-			x.Reasons = append(x.Reasons, r.string())
+			x.Reasons = append(x.Reasons, r.Text())
 		case 48:
-			x.Load = uint32(r.varint())
+			x.Load = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Verdict) shallow() *Verdict {
+func (x *Verdict) ShallowCopy() *Verdict {
 	if x == nil {
 		return nil
 	}
@@ -8253,20 +3739,20 @@ func (x *Verdict) shallow() *Verdict {
 		Node:          x.Node,
 		Fits:          x.Fits,
 		Chosen:        x.Chosen,
-		Reasons:       cloneList(x.Reasons),
+		Reasons:       wire.CloneList(x.Reasons),
 		Load:          x.Load,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Verdict) clone() *Verdict {
-	if x = x.shallow(); x == nil {
+func (x *Verdict) DeepCopy() *Verdict {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *Verdict) equal(y *Verdict) bool {
+func (x *Verdict) EqualTo(y *Verdict) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -8283,18 +3769,18 @@ func (x *Verdict) equal(y *Verdict) bool {
 		x.Fits == y.Fits &&
 		x.Chosen == y.Chosen &&
 		x.Load == y.Load &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *Explanation) sizeWire() (n int) {
+func (x *Explanation) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	if x.Vm != nil {
-		n += 1 + protowire.SizeBytes(x.Vm.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Vm.SizeWire())
 	}
 	for _, v := range x.Verdicts {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if len(x.Summary) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Summary))
@@ -8305,82 +3791,82 @@ func (x *Explanation) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Explanation) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Explanation) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if len(x.Summary) > 0 {
-		i = putString(b, i, x.Summary)
-		i = putVarint(b, i, 26)
+		i = wire.PutString(b, i, x.Summary)
+		i = wire.PutVarint(b, i, 26)
 	}
 	for k := len(x.Verdicts) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Verdicts[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Verdicts[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Vm != nil {
 		{
 			end := i
-			i = x.Vm.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Vm.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *Explanation) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Explanation) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Vm == nil)
-			x.Vm = readInto(new(VM), r.nested())
+			r.Require(x.Vm == nil)
+			x.Vm = wire.ReadInto(new(VM), r.Nested())
 		case 18:
-			x.Verdicts = append(x.Verdicts, readInto(new(Verdict), r.nested()))
+			x.Verdicts = append(x.Verdicts, wire.ReadInto(new(Verdict), r.Nested()))
 		case 26:
-			x.Summary = r.string()
+			x.Summary = r.Text()
 		case 32:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Explanation) shallow() *Explanation {
+func (x *Explanation) ShallowCopy() *Explanation {
 	if x == nil {
 		return nil
 	}
 	return &Explanation{
 		Vm:            x.Vm,
-		Verdicts:      cloneList(x.Verdicts),
+		Verdicts:      wire.CloneList(x.Verdicts),
 		Summary:       x.Summary,
 		Revision:      x.Revision,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Explanation) clone() *Explanation {
-	if x = x.shallow(); x == nil {
+func (x *Explanation) DeepCopy() *Explanation {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Vm = x.Vm.clone()
+	x.Vm = x.Vm.DeepCopy()
 	for i, v := range x.Verdicts {
-		x.Verdicts[i] = v.clone()
+		x.Verdicts[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *Explanation) equal(y *Explanation) bool {
+func (x *Explanation) EqualTo(y *Explanation) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -8388,12 +3874,12 @@ func (x *Explanation) equal(y *Explanation) bool {
 		return false
 	}
 	for i, v := range x.Verdicts {
-		if !(v.equal(y.Verdicts[i])) {
+		if !(v.EqualTo(y.Verdicts[i])) {
 			return false
 		}
 	}
-	return x.Vm.equal(y.Vm) &&
+	return x.Vm.EqualTo(y.Vm) &&
 		x.Summary == y.Summary &&
 		x.Revision == y.Revision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

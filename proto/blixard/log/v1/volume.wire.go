@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3515) + uint(3515-len(file_blixard_log_v1_volume_proto_rawDesc))
 
-func (x *VolumeSpec) sizeWire() (n int) {
+func (x *VolumeSpec) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -25,43 +26,43 @@ func (x *VolumeSpec) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeSpec) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeSpec) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Copies != 0 {
-		i = putVarint(b, i, uint64(x.Copies))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Copies))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Format != 0 {
-		i = putVarint(b, i, uint64(x.Format))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Format))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeSpec) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeSpec) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 16:
-			x.Format = VolumeFormat(r.varint())
+			x.Format = VolumeFormat(r.Varint())
 		case 24:
-			x.Copies = uint32(r.varint())
+			x.Copies = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeSpec) shallow() *VolumeSpec {
+func (x *VolumeSpec) ShallowCopy() *VolumeSpec {
 	if x == nil {
 		return nil
 	}
@@ -69,28 +70,28 @@ func (x *VolumeSpec) shallow() *VolumeSpec {
 		SizeMib:       x.SizeMib,
 		Format:        x.Format,
 		Copies:        x.Copies,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeSpec) clone() *VolumeSpec {
-	if x = x.shallow(); x == nil {
+func (x *VolumeSpec) DeepCopy() *VolumeSpec {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *VolumeSpec) equal(y *VolumeSpec) bool {
+func (x *VolumeSpec) EqualTo(y *VolumeSpec) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.SizeMib == y.SizeMib &&
 		x.Format == y.Format &&
 		x.Copies == y.Copies &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ClusterVolume) sizeWire() (n int) {
+func (x *ClusterVolume) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -101,7 +102,7 @@ func (x *ClusterVolume) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Uid))
 	}
 	if x.Spec != nil {
-		n += 1 + protowire.SizeBytes(x.Spec.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
 	}
 	if x.NodeId != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
@@ -116,10 +117,10 @@ func (x *ClusterVolume) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Status != nil {
-		n += 1 + protowire.SizeBytes(x.Status.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Status.SizeWire())
 	}
 	if x.CreateTime != nil {
-		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
@@ -131,10 +132,10 @@ func (x *ClusterVolume) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Copy))
 	}
 	for _, v := range x.Copies {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Replication != nil {
-		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Replication.SizeWire())
 	}
 	if len(x.Owner) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Owner))
@@ -143,7 +144,7 @@ func (x *ClusterVolume) sizeWire() (n int) {
 		n += 2 + protowire.SizeVarint(uint64(x.OvercommitMilli))
 	}
 	if x.Tags != nil {
-		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
@@ -151,162 +152,162 @@ func (x *ClusterVolume) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ClusterVolume) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ClusterVolume) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.ChangeRevision != 0 {
-		i = putVarint(b, i, uint64(x.ChangeRevision))
-		i = putVarint(b, i, 1848)
+		i = wire.PutVarint(b, i, uint64(x.ChangeRevision))
+		i = wire.PutVarint(b, i, 1848)
 	}
 	if x.Tags != nil {
 		{
 			end := i
-			i = x.Tags.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Tags.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 1842)
+		i = wire.PutVarint(b, i, 1842)
 	}
 	if x.OvercommitMilli != 0 {
-		i = putVarint(b, i, uint64(x.OvercommitMilli))
-		i = putVarint(b, i, 128)
+		i = wire.PutVarint(b, i, uint64(x.OvercommitMilli))
+		i = wire.PutVarint(b, i, 128)
 	}
 	if len(x.Owner) > 0 {
-		i = putString(b, i, x.Owner)
-		i = putVarint(b, i, 122)
+		i = wire.PutString(b, i, x.Owner)
+		i = wire.PutVarint(b, i, 122)
 	}
 	if x.Replication != nil {
 		{
 			end := i
-			i = x.Replication.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Replication.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 114)
+		i = wire.PutVarint(b, i, 114)
 	}
 	for k := len(x.Copies) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Copies[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Copies[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 106)
+		i = wire.PutVarint(b, i, 106)
 	}
 	if x.Copy != 0 {
-		i = putVarint(b, i, uint64(x.Copy))
-		i = putVarint(b, i, 96)
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 96)
 	}
 	if x.OrderRevision != 0 {
-		i = putVarint(b, i, uint64(x.OrderRevision))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.OrderRevision))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.CreateTime != nil {
 		{
 			end := i
-			i = writeTimestamp(b, i, x.CreateTime)
-			i = putVarint(b, i, uint64(end-i))
+			i = wire.WriteTime(b, i, x.CreateTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Status != nil {
 		{
 			end := i
-			i = x.Status.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Status.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 66)
+		i = wire.PutVarint(b, i, 66)
 	}
 	if x.Written {
-		i = putBool(b, i, x.Written)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.Written)
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Deleting {
-		i = putBool(b, i, x.Deleting)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Deleting)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.Node) > 0 {
-		i = putString(b, i, x.Node)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Node)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Spec != nil {
 		{
 			end := i
-			i = x.Spec.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ClusterVolume) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ClusterVolume) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 26:
-			r.require(x.Spec == nil)
-			x.Spec = readInto(new(VolumeSpec), r.nested())
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(VolumeSpec), r.Nested())
 		case 32:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 42:
-			x.Node = r.string()
+			x.Node = r.Text()
 		case 48:
-			x.Deleting = r.varint() != 0
+			x.Deleting = r.Varint() != 0
 		case 56:
-			x.Written = r.varint() != 0
+			x.Written = r.Varint() != 0
 		case 66:
-			r.require(x.Status == nil)
-			x.Status = readInto(new(VolumeStatus), r.nested())
+			r.Require(x.Status == nil)
+			x.Status = wire.ReadInto(new(VolumeStatus), r.Nested())
 		case 74:
-			r.require(x.CreateTime == nil)
-			x.CreateTime = r.timestamp()
+			r.Require(x.CreateTime == nil)
+			x.CreateTime = r.Timestamp()
 		case 80:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 88:
-			x.OrderRevision = uint64(r.varint())
+			x.OrderRevision = uint64(r.Varint())
 		case 96:
-			x.Copy = uint64(r.varint())
+			x.Copy = uint64(r.Varint())
 		case 106:
-			x.Copies = append(x.Copies, readInto(new(VolumeCopy), r.nested()))
+			x.Copies = append(x.Copies, wire.ReadInto(new(VolumeCopy), r.Nested()))
 		case 114:
-			r.require(x.Replication == nil)
-			x.Replication = readInto(new(Replication), r.nested())
+			r.Require(x.Replication == nil)
+			x.Replication = wire.ReadInto(new(Replication), r.Nested())
 		case 122:
-			x.Owner = r.string()
+			x.Owner = r.Text()
 		case 128:
-			x.OvercommitMilli = uint32(r.varint())
+			x.OvercommitMilli = uint32(r.Varint())
 		case 1842:
-			r.require(x.Tags == nil)
-			x.Tags = readInto(new(Tags), r.nested())
+			r.Require(x.Tags == nil)
+			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
-			x.ChangeRevision = uint64(r.varint())
+			x.ChangeRevision = uint64(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ClusterVolume) shallow() *ClusterVolume {
+func (x *ClusterVolume) ShallowCopy() *ClusterVolume {
 	if x == nil {
 		return nil
 	}
@@ -323,32 +324,32 @@ func (x *ClusterVolume) shallow() *ClusterVolume {
 		Revision:        x.Revision,
 		OrderRevision:   x.OrderRevision,
 		Copy:            x.Copy,
-		Copies:          cloneList(x.Copies),
+		Copies:          wire.CloneList(x.Copies),
 		Replication:     x.Replication,
 		Owner:           x.Owner,
 		OvercommitMilli: x.OvercommitMilli,
 		Tags:            x.Tags,
 		ChangeRevision:  x.ChangeRevision,
-		unknownFields:   cloneList(x.unknownFields),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ClusterVolume) clone() *ClusterVolume {
-	if x = x.shallow(); x == nil {
+func (x *ClusterVolume) DeepCopy() *ClusterVolume {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Spec = x.Spec.clone()
-	x.Status = x.Status.clone()
-	x.CreateTime = cloneTimestamp(x.CreateTime)
+	x.Spec = x.Spec.DeepCopy()
+	x.Status = x.Status.DeepCopy()
+	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
 	for i, v := range x.Copies {
-		x.Copies[i] = v.clone()
+		x.Copies[i] = v.DeepCopy()
 	}
-	x.Replication = x.Replication.clone()
-	x.Tags = x.Tags.clone()
+	x.Replication = x.Replication.DeepCopy()
+	x.Tags = x.Tags.DeepCopy()
 	return x
 }
 
-func (x *ClusterVolume) equal(y *ClusterVolume) bool {
+func (x *ClusterVolume) EqualTo(y *ClusterVolume) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -356,31 +357,31 @@ func (x *ClusterVolume) equal(y *ClusterVolume) bool {
 		return false
 	}
 	for i, v := range x.Copies {
-		if !(v.equal(y.Copies[i])) {
+		if !(v.EqualTo(y.Copies[i])) {
 			return false
 		}
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
-		x.Spec.equal(y.Spec) &&
+		x.Spec.EqualTo(y.Spec) &&
 		x.NodeId == y.NodeId &&
 		x.Node == y.Node &&
 		x.Deleting == y.Deleting &&
 		x.Written == y.Written &&
-		x.Status.equal(y.Status) &&
-		equalTimestamp(x.CreateTime, y.CreateTime) &&
+		x.Status.EqualTo(y.Status) &&
+		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
 		x.OrderRevision == y.OrderRevision &&
 		x.Copy == y.Copy &&
-		x.Replication.equal(y.Replication) &&
+		x.Replication.EqualTo(y.Replication) &&
 		x.Owner == y.Owner &&
 		x.OvercommitMilli == y.OvercommitMilli &&
-		x.Tags.equal(y.Tags) &&
+		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeCopy) sizeWire() (n int) {
+func (x *VolumeCopy) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -403,77 +404,77 @@ func (x *VolumeCopy) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.OrderRevision))
 	}
 	if x.Mirror != nil {
-		n += 1 + protowire.SizeBytes(x.Mirror.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Mirror.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeCopy) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeCopy) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Mirror != nil {
 		{
 			end := i
-			i = x.Mirror.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Mirror.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 58)
+		i = wire.PutVarint(b, i, 58)
 	}
 	if x.OrderRevision != 0 {
-		i = putVarint(b, i, uint64(x.OrderRevision))
-		i = putVarint(b, i, 48)
+		i = wire.PutVarint(b, i, uint64(x.OrderRevision))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.Removing {
-		i = putBool(b, i, x.Removing)
-		i = putVarint(b, i, 32)
+		i = wire.PutBool(b, i, x.Removing)
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Arriving {
-		i = putBool(b, i, x.Arriving)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Arriving)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Copy != 0 {
-		i = putVarint(b, i, uint64(x.Copy))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeCopy) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeCopy) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 16:
-			x.Copy = uint64(r.varint())
+			x.Copy = uint64(r.Varint())
 		case 24:
-			x.Arriving = r.varint() != 0
+			x.Arriving = r.Varint() != 0
 		case 32:
-			x.Removing = r.varint() != 0
+			x.Removing = r.Varint() != 0
 		case 40:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 48:
-			x.OrderRevision = uint64(r.varint())
+			x.OrderRevision = uint64(r.Varint())
 		case 58:
-			r.require(x.Mirror == nil)
-			x.Mirror = readInto(new(Mirror), r.nested())
+			r.Require(x.Mirror == nil)
+			x.Mirror = wire.ReadInto(new(Mirror), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeCopy) shallow() *VolumeCopy {
+func (x *VolumeCopy) ShallowCopy() *VolumeCopy {
 	if x == nil {
 		return nil
 	}
@@ -485,19 +486,19 @@ func (x *VolumeCopy) shallow() *VolumeCopy {
 		SizeMib:       x.SizeMib,
 		OrderRevision: x.OrderRevision,
 		Mirror:        x.Mirror,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeCopy) clone() *VolumeCopy {
-	if x = x.shallow(); x == nil {
+func (x *VolumeCopy) DeepCopy() *VolumeCopy {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Mirror = x.Mirror.clone()
+	x.Mirror = x.Mirror.DeepCopy()
 	return x
 }
 
-func (x *VolumeCopy) equal(y *VolumeCopy) bool {
+func (x *VolumeCopy) EqualTo(y *VolumeCopy) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -507,11 +508,11 @@ func (x *VolumeCopy) equal(y *VolumeCopy) bool {
 		x.Removing == y.Removing &&
 		x.SizeMib == y.SizeMib &&
 		x.OrderRevision == y.OrderRevision &&
-		x.Mirror.equal(y.Mirror) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Mirror.EqualTo(y.Mirror) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeStatus) sizeWire() (n int) {
+func (x *VolumeStatus) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -533,55 +534,55 @@ func (x *VolumeStatus) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeStatus) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeStatus) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Fault != 0 {
-		i = putVarint(b, i, uint64(x.Fault))
-		i = putVarint(b, i, 40)
+		i = wire.PutVarint(b, i, uint64(x.Fault))
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Made {
-		i = putBool(b, i, x.Made)
-		i = putVarint(b, i, 24)
+		i = wire.PutBool(b, i, x.Made)
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Message) > 0 {
-		i = putString(b, i, x.Message)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Message)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Phase != 0 {
-		i = putVarint(b, i, uint64(x.Phase))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Phase))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeStatus) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeStatus) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Phase = VolumePhase(r.varint())
+			x.Phase = VolumePhase(r.Varint())
 		case 18:
-			x.Message = r.string()
+			x.Message = r.Text()
 		case 24:
-			x.Made = r.varint() != 0
+			x.Made = r.Varint() != 0
 		case 32:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 40:
-			x.Fault = FileFault(r.varint())
+			x.Fault = FileFault(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeStatus) shallow() *VolumeStatus {
+func (x *VolumeStatus) ShallowCopy() *VolumeStatus {
 	if x == nil {
 		return nil
 	}
@@ -591,18 +592,18 @@ func (x *VolumeStatus) shallow() *VolumeStatus {
 		Made:          x.Made,
 		SizeMib:       x.SizeMib,
 		Fault:         x.Fault,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeStatus) clone() *VolumeStatus {
-	if x = x.shallow(); x == nil {
+func (x *VolumeStatus) DeepCopy() *VolumeStatus {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *VolumeStatus) equal(y *VolumeStatus) bool {
+func (x *VolumeStatus) EqualTo(y *VolumeStatus) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -611,10 +612,10 @@ func (x *VolumeStatus) equal(y *VolumeStatus) bool {
 		x.Made == y.Made &&
 		x.SizeMib == y.SizeMib &&
 		x.Fault == y.Fault &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeReport) sizeWire() (n int) {
+func (x *VolumeReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -643,7 +644,7 @@ func (x *VolumeReport) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Replication != nil {
-		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Replication.SizeWire())
 	}
 	if x.Fault != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Fault))
@@ -651,90 +652,90 @@ func (x *VolumeReport) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeReport) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeReport) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Fault != 0 {
-		i = putVarint(b, i, uint64(x.Fault))
-		i = putVarint(b, i, 80)
+		i = wire.PutVarint(b, i, uint64(x.Fault))
+		i = wire.PutVarint(b, i, 80)
 	}
 	if x.Replication != nil {
 		{
 			end := i
-			i = x.Replication.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Replication.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 74)
+		i = wire.PutVarint(b, i, 74)
 	}
 	if x.Arriving {
-		i = putBool(b, i, x.Arriving)
-		i = putVarint(b, i, 64)
+		i = wire.PutBool(b, i, x.Arriving)
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Copy != 0 {
-		i = putVarint(b, i, uint64(x.Copy))
-		i = putVarint(b, i, 56)
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Absent {
-		i = putBool(b, i, x.Absent)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Absent)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if len(x.Error) > 0 {
-		i = putString(b, i, x.Error)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.Error)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Format != 0 {
-		i = putVarint(b, i, uint64(x.Format))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Format))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VolumeReport) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeReport) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 24:
-			x.Format = VolumeFormat(r.varint())
+			x.Format = VolumeFormat(r.Varint())
 		case 32:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 42:
-			x.Error = r.string()
+			x.Error = r.Text()
 		case 48:
-			x.Absent = r.varint() != 0
+			x.Absent = r.Varint() != 0
 		case 56:
-			x.Copy = uint64(r.varint())
+			x.Copy = uint64(r.Varint())
 		case 64:
-			x.Arriving = r.varint() != 0
+			x.Arriving = r.Varint() != 0
 		case 74:
-			r.require(x.Replication == nil)
-			x.Replication = readInto(new(ReplicationReport), r.nested())
+			r.Require(x.Replication == nil)
+			x.Replication = wire.ReadInto(new(ReplicationReport), r.Nested())
 		case 80:
-			x.Fault = FileFault(r.varint())
+			x.Fault = FileFault(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeReport) shallow() *VolumeReport {
+func (x *VolumeReport) ShallowCopy() *VolumeReport {
 	if x == nil {
 		return nil
 	}
@@ -749,19 +750,19 @@ func (x *VolumeReport) shallow() *VolumeReport {
 		Arriving:      x.Arriving,
 		Replication:   x.Replication,
 		Fault:         x.Fault,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeReport) clone() *VolumeReport {
-	if x = x.shallow(); x == nil {
+func (x *VolumeReport) DeepCopy() *VolumeReport {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Replication = x.Replication.clone()
+	x.Replication = x.Replication.DeepCopy()
 	return x
 }
 
-func (x *VolumeReport) equal(y *VolumeReport) bool {
+func (x *VolumeReport) EqualTo(y *VolumeReport) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -773,12 +774,12 @@ func (x *VolumeReport) equal(y *VolumeReport) bool {
 		x.Absent == y.Absent &&
 		x.Copy == y.Copy &&
 		x.Arriving == y.Arriving &&
-		x.Replication.equal(y.Replication) &&
+		x.Replication.EqualTo(y.Replication) &&
 		x.Fault == y.Fault &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeInventory) sizeWire() (n int) {
+func (x *VolumeInventory) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -789,74 +790,74 @@ func (x *VolumeInventory) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Sequence))
 	}
 	for _, v := range x.Volumes {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeInventory) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeInventory) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Volumes[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeInventory) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeInventory) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 16:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 26:
-			x.Volumes = append(x.Volumes, readInto(new(VolumeReport), r.nested()))
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeReport), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeInventory) shallow() *VolumeInventory {
+func (x *VolumeInventory) ShallowCopy() *VolumeInventory {
 	if x == nil {
 		return nil
 	}
 	return &VolumeInventory{
 		Revision:      x.Revision,
 		Sequence:      x.Sequence,
-		Volumes:       cloneList(x.Volumes),
-		unknownFields: cloneList(x.unknownFields),
+		Volumes:       wire.CloneList(x.Volumes),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeInventory) clone() *VolumeInventory {
-	if x = x.shallow(); x == nil {
+func (x *VolumeInventory) DeepCopy() *VolumeInventory {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Volumes {
-		x.Volumes[i] = v.clone()
+		x.Volumes[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *VolumeInventory) equal(y *VolumeInventory) bool {
+func (x *VolumeInventory) EqualTo(y *VolumeInventory) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -864,16 +865,16 @@ func (x *VolumeInventory) equal(y *VolumeInventory) bool {
 		return false
 	}
 	for i, v := range x.Volumes {
-		if !(v.equal(y.Volumes[i])) {
+		if !(v.EqualTo(y.Volumes[i])) {
 			return false
 		}
 	}
 	return x.Revision == y.Revision &&
 		x.Sequence == y.Sequence &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeNews) sizeWire() (n int) {
+func (x *VolumeNews) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -884,101 +885,101 @@ func (x *VolumeNews) sizeWire() (n int) {
 		n += 1 + protowire.SizeVarint(uint64(x.Sequence))
 	}
 	for _, v := range x.Changed {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	for _, v := range x.Gone {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Orphans {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeNews) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeNews) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Orphans) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Orphans[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Orphans[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 42)
+		i = wire.PutVarint(b, i, 42)
 	}
 	for k := len(x.Gone) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Gone[k])
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Gone[k])
+		i = wire.PutVarint(b, i, 34)
 	}
 	for k := len(x.Changed) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Changed[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Changed[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	if x.Sequence != 0 {
-		i = putVarint(b, i, uint64(x.Sequence))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Sequence))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeNews) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeNews) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 16:
-			x.Sequence = uint64(r.varint())
+			x.Sequence = uint64(r.Varint())
 		case 26:
-			x.Changed = append(x.Changed, readInto(new(VolumeReport), r.nested()))
+			x.Changed = append(x.Changed, wire.ReadInto(new(VolumeReport), r.Nested()))
 		case 34:
-			x.Gone = append(x.Gone, r.string())
+			x.Gone = append(x.Gone, r.Text())
 		case 42:
-			x.Orphans = append(x.Orphans, readInto(new(VolumeReport), r.nested()))
+			x.Orphans = append(x.Orphans, wire.ReadInto(new(VolumeReport), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeNews) shallow() *VolumeNews {
+func (x *VolumeNews) ShallowCopy() *VolumeNews {
 	if x == nil {
 		return nil
 	}
 	return &VolumeNews{
 		Revision:      x.Revision,
 		Sequence:      x.Sequence,
-		Changed:       cloneList(x.Changed),
-		Gone:          cloneList(x.Gone),
-		Orphans:       cloneList(x.Orphans),
-		unknownFields: cloneList(x.unknownFields),
+		Changed:       wire.CloneList(x.Changed),
+		Gone:          wire.CloneList(x.Gone),
+		Orphans:       wire.CloneList(x.Orphans),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeNews) clone() *VolumeNews {
-	if x = x.shallow(); x == nil {
+func (x *VolumeNews) DeepCopy() *VolumeNews {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Changed {
-		x.Changed[i] = v.clone()
+		x.Changed[i] = v.DeepCopy()
 	}
 	for i, v := range x.Orphans {
-		x.Orphans[i] = v.clone()
+		x.Orphans[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *VolumeNews) equal(y *VolumeNews) bool {
+func (x *VolumeNews) EqualTo(y *VolumeNews) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -986,7 +987,7 @@ func (x *VolumeNews) equal(y *VolumeNews) bool {
 		return false
 	}
 	for i, v := range x.Changed {
-		if !(v.equal(y.Changed[i])) {
+		if !(v.EqualTo(y.Changed[i])) {
 			return false
 		}
 	}
@@ -1002,16 +1003,16 @@ func (x *VolumeNews) equal(y *VolumeNews) bool {
 		return false
 	}
 	for i, v := range x.Orphans {
-		if !(v.equal(y.Orphans[i])) {
+		if !(v.EqualTo(y.Orphans[i])) {
 			return false
 		}
 	}
 	return x.Revision == y.Revision &&
 		x.Sequence == y.Sequence &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeOrder) sizeWire() (n int) {
+func (x *VolumeOrder) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1043,7 +1044,7 @@ func (x *VolumeOrder) sizeWire() (n int) {
 		n += 1 + 1
 	}
 	if x.Replication != nil {
-		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+		n += 1 + protowire.SizeBytes(x.Replication.SizeWire())
 	}
 	if x.OvercommitMilli != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.OvercommitMilli))
@@ -1051,96 +1052,96 @@ func (x *VolumeOrder) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeOrder) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeOrder) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.OvercommitMilli != 0 {
-		i = putVarint(b, i, uint64(x.OvercommitMilli))
-		i = putVarint(b, i, 88)
+		i = wire.PutVarint(b, i, uint64(x.OvercommitMilli))
+		i = wire.PutVarint(b, i, 88)
 	}
 	if x.Replication != nil {
 		{
 			end := i
-			i = x.Replication.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Replication.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 82)
+		i = wire.PutVarint(b, i, 82)
 	}
 	if x.Arriving {
-		i = putBool(b, i, x.Arriving)
-		i = putVarint(b, i, 72)
+		i = wire.PutBool(b, i, x.Arriving)
+		i = wire.PutVarint(b, i, 72)
 	}
 	if x.Copy != 0 {
-		i = putVarint(b, i, uint64(x.Copy))
-		i = putVarint(b, i, 64)
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 64)
 	}
 	if x.Written {
-		i = putBool(b, i, x.Written)
-		i = putVarint(b, i, 56)
+		i = wire.PutBool(b, i, x.Written)
+		i = wire.PutVarint(b, i, 56)
 	}
 	if x.Made {
-		i = putBool(b, i, x.Made)
-		i = putVarint(b, i, 48)
+		i = wire.PutBool(b, i, x.Made)
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.Remove {
-		i = putBool(b, i, x.Remove)
-		i = putVarint(b, i, 40)
+		i = wire.PutBool(b, i, x.Remove)
+		i = wire.PutVarint(b, i, 40)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Format != 0 {
-		i = putVarint(b, i, uint64(x.Format))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Format))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *VolumeOrder) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeOrder) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 18:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 24:
-			x.Format = VolumeFormat(r.varint())
+			x.Format = VolumeFormat(r.Varint())
 		case 32:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 40:
-			x.Remove = r.varint() != 0
+			x.Remove = r.Varint() != 0
 		case 48:
-			x.Made = r.varint() != 0
+			x.Made = r.Varint() != 0
 		case 56:
-			x.Written = r.varint() != 0
+			x.Written = r.Varint() != 0
 		case 64:
-			x.Copy = uint64(r.varint())
+			x.Copy = uint64(r.Varint())
 		case 72:
-			x.Arriving = r.varint() != 0
+			x.Arriving = r.Varint() != 0
 		case 82:
-			r.require(x.Replication == nil)
-			x.Replication = readInto(new(ReplicationOrder), r.nested())
+			r.Require(x.Replication == nil)
+			x.Replication = wire.ReadInto(new(ReplicationOrder), r.Nested())
 		case 88:
-			x.OvercommitMilli = uint32(r.varint())
+			x.OvercommitMilli = uint32(r.Varint())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeOrder) shallow() *VolumeOrder {
+func (x *VolumeOrder) ShallowCopy() *VolumeOrder {
 	if x == nil {
 		return nil
 	}
@@ -1156,19 +1157,19 @@ func (x *VolumeOrder) shallow() *VolumeOrder {
 		Arriving:        x.Arriving,
 		Replication:     x.Replication,
 		OvercommitMilli: x.OvercommitMilli,
-		unknownFields:   cloneList(x.unknownFields),
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeOrder) clone() *VolumeOrder {
-	if x = x.shallow(); x == nil {
+func (x *VolumeOrder) DeepCopy() *VolumeOrder {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Replication = x.Replication.clone()
+	x.Replication = x.Replication.DeepCopy()
 	return x
 }
 
-func (x *VolumeOrder) equal(y *VolumeOrder) bool {
+func (x *VolumeOrder) EqualTo(y *VolumeOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1181,116 +1182,116 @@ func (x *VolumeOrder) equal(y *VolumeOrder) bool {
 		x.Written == y.Written &&
 		x.Copy == y.Copy &&
 		x.Arriving == y.Arriving &&
-		x.Replication.equal(y.Replication) &&
+		x.Replication.EqualTo(y.Replication) &&
 		x.OvercommitMilli == y.OvercommitMilli &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeData) sizeWire() (n int) {
+func (x *VolumeData) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
 	switch o := x.Part.(type) {
 	case *VolumeData_Header:
-		n += 1 + protowire.SizeBytes(o.Header.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Header.SizeWire())
 	case *VolumeData_Chunk:
-		n += 1 + protowire.SizeBytes(o.Chunk.sizeWire())
+		n += 1 + protowire.SizeBytes(o.Chunk.SizeWire())
 	case *VolumeData_End:
-		n += 1 + protowire.SizeBytes(o.End.sizeWire())
+		n += 1 + protowire.SizeBytes(o.End.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeData) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeData) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	switch o := x.Part.(type) {
 	case *VolumeData_Header:
 		{
 			end := i
-			i = o.Header.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Header.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
+		i = wire.PutVarint(b, i, 10)
 	case *VolumeData_Chunk:
 		{
 			end := i
-			i = o.Chunk.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.Chunk.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 18)
+		i = wire.PutVarint(b, i, 18)
 	case *VolumeData_End:
 		{
 			end := i
-			i = o.End.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = o.End.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 26)
+		i = wire.PutVarint(b, i, 26)
 	}
 	return i
 }
 
-func (x *VolumeData) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeData) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			r.require(x.Part == nil)
-			x.Part = &VolumeData_Header{readInto(new(VolumeHeader), r.nested())}
+			r.Require(x.Part == nil)
+			x.Part = &VolumeData_Header{wire.ReadInto(new(VolumeHeader), r.Nested())}
 		case 18:
-			r.require(x.Part == nil)
-			x.Part = &VolumeData_Chunk{readInto(new(VolumeChunk), r.nested())}
+			r.Require(x.Part == nil)
+			x.Part = &VolumeData_Chunk{wire.ReadInto(new(VolumeChunk), r.Nested())}
 		case 26:
-			r.require(x.Part == nil)
-			x.Part = &VolumeData_End{readInto(new(VolumeEnd), r.nested())}
+			r.Require(x.Part == nil)
+			x.Part = &VolumeData_End{wire.ReadInto(new(VolumeEnd), r.Nested())}
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeData) shallow() *VolumeData {
+func (x *VolumeData) ShallowCopy() *VolumeData {
 	if x == nil {
 		return nil
 	}
 	return &VolumeData{
 		Part:          x.Part,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeData) clone() *VolumeData {
-	if x = x.shallow(); x == nil {
+func (x *VolumeData) DeepCopy() *VolumeData {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	switch o := x.Part.(type) {
 	case *VolumeData_Header:
-		x.Part = &VolumeData_Header{o.Header.clone()}
+		x.Part = &VolumeData_Header{o.Header.DeepCopy()}
 	case *VolumeData_Chunk:
-		x.Part = &VolumeData_Chunk{o.Chunk.clone()}
+		x.Part = &VolumeData_Chunk{o.Chunk.DeepCopy()}
 	case *VolumeData_End:
-		x.Part = &VolumeData_End{o.End.clone()}
+		x.Part = &VolumeData_End{o.End.DeepCopy()}
 	}
 	return x
 }
 
-func (x *VolumeData) equal(y *VolumeData) bool {
+func (x *VolumeData) EqualTo(y *VolumeData) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	switch o := x.Part.(type) {
 	case *VolumeData_Header:
-		if p, ok := y.Part.(*VolumeData_Header); !ok || !(o.Header.equal(p.Header)) {
+		if p, ok := y.Part.(*VolumeData_Header); !ok || !(o.Header.EqualTo(p.Header)) {
 			return false
 		}
 	case *VolumeData_Chunk:
-		if p, ok := y.Part.(*VolumeData_Chunk); !ok || !(o.Chunk.equal(p.Chunk)) {
+		if p, ok := y.Part.(*VolumeData_Chunk); !ok || !(o.Chunk.EqualTo(p.Chunk)) {
 			return false
 		}
 	case *VolumeData_End:
-		if p, ok := y.Part.(*VolumeData_End); !ok || !(o.End.equal(p.End)) {
+		if p, ok := y.Part.(*VolumeData_End); !ok || !(o.End.EqualTo(p.End)) {
 			return false
 		}
 	default:
@@ -1298,10 +1299,10 @@ func (x *VolumeData) equal(y *VolumeData) bool {
 			return false
 		}
 	}
-	return equalList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeHeader) sizeWire() (n int) {
+func (x *VolumeHeader) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1318,65 +1319,65 @@ func (x *VolumeHeader) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
 	if x.Attributes != nil {
-		n += 2 + protowire.SizeBytes(x.Attributes.sizeWire())
+		n += 2 + protowire.SizeBytes(x.Attributes.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeHeader) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeHeader) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.Attributes != nil {
 		{
 			end := i
-			i = x.Attributes.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Attributes.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 2402)
+		i = wire.PutVarint(b, i, 2402)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.Bytes != 0 {
-		i = putVarint(b, i, uint64(x.Bytes))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Bytes))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.SizeMib != 0 {
-		i = putVarint(b, i, uint64(x.SizeMib))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.SizeMib))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Format != 0 {
-		i = putVarint(b, i, uint64(x.Format))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Format))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeHeader) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeHeader) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Format = VolumeFormat(r.varint())
+			x.Format = VolumeFormat(r.Varint())
 		case 16:
-			x.SizeMib = uint64(r.varint())
+			x.SizeMib = uint64(r.Varint())
 		case 24:
-			x.Bytes = uint64(r.varint())
+			x.Bytes = uint64(r.Varint())
 		case 34:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 2402:
-			r.require(x.Attributes == nil)
-			x.Attributes = readInto(new(FileAttributes), r.nested())
+			r.Require(x.Attributes == nil)
+			x.Attributes = wire.ReadInto(new(FileAttributes), r.Nested())
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeHeader) shallow() *VolumeHeader {
+func (x *VolumeHeader) ShallowCopy() *VolumeHeader {
 	if x == nil {
 		return nil
 	}
@@ -1386,19 +1387,19 @@ func (x *VolumeHeader) shallow() *VolumeHeader {
 		Bytes:         x.Bytes,
 		Name:          x.Name,
 		Attributes:    x.Attributes,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeHeader) clone() *VolumeHeader {
-	if x = x.shallow(); x == nil {
+func (x *VolumeHeader) DeepCopy() *VolumeHeader {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Attributes = x.Attributes.clone()
+	x.Attributes = x.Attributes.DeepCopy()
 	return x
 }
 
-func (x *VolumeHeader) equal(y *VolumeHeader) bool {
+func (x *VolumeHeader) EqualTo(y *VolumeHeader) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1406,11 +1407,11 @@ func (x *VolumeHeader) equal(y *VolumeHeader) bool {
 		x.SizeMib == y.SizeMib &&
 		x.Bytes == y.Bytes &&
 		x.Name == y.Name &&
-		x.Attributes.equal(y.Attributes) &&
-		equalList(x.unknownFields, y.unknownFields)
+		x.Attributes.EqualTo(y.Attributes) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeChunk) sizeWire() (n int) {
+func (x *VolumeChunk) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1423,66 +1424,66 @@ func (x *VolumeChunk) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeChunk) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeChunk) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Data) > 0 {
-		i = putBytes(b, i, x.Data)
-		i = putVarint(b, i, uint64(len(x.Data)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Data)
+		i = wire.PutVarint(b, i, uint64(len(x.Data)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Offset != 0 {
-		i = putVarint(b, i, uint64(x.Offset))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Offset))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeChunk) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeChunk) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Offset = uint64(r.varint())
+			x.Offset = uint64(r.Varint())
 		case 18:
-			x.Data = r.bytes()
+			x.Data = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeChunk) shallow() *VolumeChunk {
+func (x *VolumeChunk) ShallowCopy() *VolumeChunk {
 	if x == nil {
 		return nil
 	}
 	return &VolumeChunk{
 		Offset:        x.Offset,
 		Data:          x.Data,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeChunk) clone() *VolumeChunk {
-	if x = x.shallow(); x == nil {
+func (x *VolumeChunk) DeepCopy() *VolumeChunk {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Data = cloneList(x.Data)
+	x.Data = wire.CloneList(x.Data)
 	return x
 }
 
-func (x *VolumeChunk) equal(y *VolumeChunk) bool {
+func (x *VolumeChunk) EqualTo(y *VolumeChunk) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Offset == y.Offset &&
-		equalList(x.Data, y.Data) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Data, y.Data) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VolumeEnd) sizeWire() (n int) {
+func (x *VolumeEnd) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1495,66 +1496,66 @@ func (x *VolumeEnd) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VolumeEnd) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeEnd) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Sha256) > 0 {
-		i = putBytes(b, i, x.Sha256)
-		i = putVarint(b, i, uint64(len(x.Sha256)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Sha256)
+		i = wire.PutVarint(b, i, uint64(len(x.Sha256)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Chunks != 0 {
-		i = putVarint(b, i, uint64(x.Chunks))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Chunks))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *VolumeEnd) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *VolumeEnd) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Chunks = uint64(r.varint())
+			x.Chunks = uint64(r.Varint())
 		case 18:
-			x.Sha256 = r.bytes()
+			x.Sha256 = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *VolumeEnd) shallow() *VolumeEnd {
+func (x *VolumeEnd) ShallowCopy() *VolumeEnd {
 	if x == nil {
 		return nil
 	}
 	return &VolumeEnd{
 		Chunks:        x.Chunks,
 		Sha256:        x.Sha256,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *VolumeEnd) clone() *VolumeEnd {
-	if x = x.shallow(); x == nil {
+func (x *VolumeEnd) DeepCopy() *VolumeEnd {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Sha256 = cloneList(x.Sha256)
+	x.Sha256 = wire.CloneList(x.Sha256)
 	return x
 }
 
-func (x *VolumeEnd) equal(y *VolumeEnd) bool {
+func (x *VolumeEnd) EqualTo(y *VolumeEnd) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Chunks == y.Chunks &&
-		equalList(x.Sha256, y.Sha256) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Sha256, y.Sha256) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FileAttributes) sizeWire() (n int) {
+func (x *FileAttributes) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1574,70 +1575,70 @@ func (x *FileAttributes) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(len(x.LinkTarget))
 	}
 	for _, v := range x.Extended {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
+		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FileAttributes) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FileAttributes) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	for k := len(x.Extended) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Extended[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
+			i = x.Extended[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 50)
+		i = wire.PutVarint(b, i, 50)
 	}
 	if len(x.LinkTarget) > 0 {
-		i = putString(b, i, x.LinkTarget)
-		i = putVarint(b, i, 42)
+		i = wire.PutString(b, i, x.LinkTarget)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.ModifiedNs != 0 {
-		i = putVarint(b, i, uint64(x.ModifiedNs))
-		i = putVarint(b, i, 32)
+		i = wire.PutVarint(b, i, uint64(x.ModifiedNs))
+		i = wire.PutVarint(b, i, 32)
 	}
 	if x.Gid != 0 {
-		i = putVarint(b, i, uint64(x.Gid))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.Gid))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if x.Uid != 0 {
-		i = putVarint(b, i, uint64(x.Uid))
-		i = putVarint(b, i, 16)
+		i = wire.PutVarint(b, i, uint64(x.Uid))
+		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Mode != 0 {
-		i = putVarint(b, i, uint64(x.Mode))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Mode))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *FileAttributes) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *FileAttributes) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Mode = uint32(r.varint())
+			x.Mode = uint32(r.Varint())
 		case 16:
-			x.Uid = uint32(r.varint())
+			x.Uid = uint32(r.Varint())
 		case 24:
-			x.Gid = uint32(r.varint())
+			x.Gid = uint32(r.Varint())
 		case 32:
-			x.ModifiedNs = int64(r.varint())
+			x.ModifiedNs = int64(r.Varint())
 		case 42:
-			x.LinkTarget = r.string()
+			x.LinkTarget = r.Text()
 		case 50:
-			x.Extended = append(x.Extended, readInto(new(ExtendedAttribute), r.nested()))
+			x.Extended = append(x.Extended, wire.ReadInto(new(ExtendedAttribute), r.Nested()))
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *FileAttributes) shallow() *FileAttributes {
+func (x *FileAttributes) ShallowCopy() *FileAttributes {
 	if x == nil {
 		return nil
 	}
@@ -1647,22 +1648,22 @@ func (x *FileAttributes) shallow() *FileAttributes {
 		Gid:           x.Gid,
 		ModifiedNs:    x.ModifiedNs,
 		LinkTarget:    x.LinkTarget,
-		Extended:      cloneList(x.Extended),
-		unknownFields: cloneList(x.unknownFields),
+		Extended:      wire.CloneList(x.Extended),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FileAttributes) clone() *FileAttributes {
-	if x = x.shallow(); x == nil {
+func (x *FileAttributes) DeepCopy() *FileAttributes {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	for i, v := range x.Extended {
-		x.Extended[i] = v.clone()
+		x.Extended[i] = v.DeepCopy()
 	}
 	return x
 }
 
-func (x *FileAttributes) equal(y *FileAttributes) bool {
+func (x *FileAttributes) EqualTo(y *FileAttributes) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -1670,7 +1671,7 @@ func (x *FileAttributes) equal(y *FileAttributes) bool {
 		return false
 	}
 	for i, v := range x.Extended {
-		if !(v.equal(y.Extended[i])) {
+		if !(v.EqualTo(y.Extended[i])) {
 			return false
 		}
 	}
@@ -1679,10 +1680,10 @@ func (x *FileAttributes) equal(y *FileAttributes) bool {
 		x.Gid == y.Gid &&
 		x.ModifiedNs == y.ModifiedNs &&
 		x.LinkTarget == y.LinkTarget &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *ExtendedAttribute) sizeWire() (n int) {
+func (x *ExtendedAttribute) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -1695,61 +1696,61 @@ func (x *ExtendedAttribute) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ExtendedAttribute) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ExtendedAttribute) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if len(x.Value) > 0 {
-		i = putBytes(b, i, x.Value)
-		i = putVarint(b, i, uint64(len(x.Value)))
-		i = putVarint(b, i, 18)
+		i = wire.PutBytes(b, i, x.Value)
+		i = wire.PutVarint(b, i, uint64(len(x.Value)))
+		i = wire.PutVarint(b, i, 18)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 10)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *ExtendedAttribute) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *ExtendedAttribute) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 10:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 18:
-			x.Value = r.bytes()
+			x.Value = r.Bytes()
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *ExtendedAttribute) shallow() *ExtendedAttribute {
+func (x *ExtendedAttribute) ShallowCopy() *ExtendedAttribute {
 	if x == nil {
 		return nil
 	}
 	return &ExtendedAttribute{
 		Name:          x.Name,
 		Value:         x.Value,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *ExtendedAttribute) clone() *ExtendedAttribute {
-	if x = x.shallow(); x == nil {
+func (x *ExtendedAttribute) DeepCopy() *ExtendedAttribute {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Value = cloneList(x.Value)
+	x.Value = wire.CloneList(x.Value)
 	return x
 }
 
-func (x *ExtendedAttribute) equal(y *ExtendedAttribute) bool {
+func (x *ExtendedAttribute) EqualTo(y *ExtendedAttribute) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
 	return x.Name == y.Name &&
-		equalList(x.Value, y.Value) &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.Value, y.Value) &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

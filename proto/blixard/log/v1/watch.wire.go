@@ -3,13 +3,14 @@
 package logv1
 
 import (
+	wire "github.com/blixard/blixard/proto/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 )
 
 // Run scripts/generate, if this does not compile.
 const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-362) + uint(362-len(file_blixard_log_v1_watch_proto_rawDesc))
 
-func (x *Removed) sizeWire() (n int) {
+func (x *Removed) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
@@ -37,67 +38,67 @@ func (x *Removed) sizeWire() (n int) {
 	return n + len(x.unknownFields)
 }
 
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Removed) writeWire(b []byte, i int) int {
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Removed) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
-	i = putBytes(b, i, x.unknownFields)
+	i = wire.PutBytes(b, i, x.unknownFields)
 	if x.KeptDisks {
-		i = putBool(b, i, x.KeptDisks)
-		i = putVarint(b, i, 3288)
+		i = wire.PutBool(b, i, x.KeptDisks)
+		i = wire.PutVarint(b, i, 3288)
 	}
 	if x.ExitCode != nil {
-		i = putVarint(b, i, uint64(*x.ExitCode))
-		i = putVarint(b, i, 3280)
+		i = wire.PutVarint(b, i, uint64(*x.ExitCode))
+		i = wire.PutVarint(b, i, 3280)
 	}
 	if x.Kind != 0 {
-		i = putVarint(b, i, uint64(x.Kind))
-		i = putVarint(b, i, 1840)
+		i = wire.PutVarint(b, i, uint64(x.Kind))
+		i = wire.PutVarint(b, i, 1840)
 	}
 	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 34)
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 34)
 	}
 	if x.NodeId != 0 {
-		i = putVarint(b, i, uint64(x.NodeId))
-		i = putVarint(b, i, 24)
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 24)
 	}
 	if len(x.Uid) > 0 {
-		i = putString(b, i, x.Uid)
-		i = putVarint(b, i, 18)
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 18)
 	}
 	if x.Revision != 0 {
-		i = putVarint(b, i, uint64(x.Revision))
-		i = putVarint(b, i, 8)
+		i = wire.PutVarint(b, i, uint64(x.Revision))
+		i = wire.PutVarint(b, i, 8)
 	}
 	return i
 }
 
-func (x *Removed) readWire(r reader) {
-	for len(r.b) > 0 {
-		switch r.varint() {
+func (x *Removed) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
 		case 8:
-			x.Revision = uint64(r.varint())
+			x.Revision = uint64(r.Varint())
 		case 18:
-			x.Uid = r.string()
+			x.Uid = r.Text()
 		case 24:
-			x.NodeId = uint64(r.varint())
+			x.NodeId = uint64(r.Varint())
 		case 34:
-			x.Name = r.string()
+			x.Name = r.Text()
 		case 1840:
-			x.Kind = Kind(r.varint())
+			x.Kind = Kind(r.Varint())
 		case 3280:
-			x.ExitCode = new(int32(r.varint()))
+			x.ExitCode = new(int32(r.Varint()))
 		case 3288:
-			x.KeptDisks = r.varint() != 0
+			x.KeptDisks = r.Varint() != 0
 		default:
-			r.require(false)
+			r.Require(false)
 		}
 	}
 }
 
-func (x *Removed) shallow() *Removed {
+func (x *Removed) ShallowCopy() *Removed {
 	if x == nil {
 		return nil
 	}
@@ -109,19 +110,19 @@ func (x *Removed) shallow() *Removed {
 		Kind:          x.Kind,
 		ExitCode:      x.ExitCode,
 		KeptDisks:     x.KeptDisks,
-		unknownFields: cloneList(x.unknownFields),
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *Removed) clone() *Removed {
-	if x = x.shallow(); x == nil {
+func (x *Removed) DeepCopy() *Removed {
+	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.ExitCode = cloneOptional(x.ExitCode)
+	x.ExitCode = wire.CloneOptional(x.ExitCode)
 	return x
 }
 
-func (x *Removed) equal(y *Removed) bool {
+func (x *Removed) EqualTo(y *Removed) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
@@ -130,7 +131,7 @@ func (x *Removed) equal(y *Removed) bool {
 		x.NodeId == y.NodeId &&
 		x.Name == y.Name &&
 		x.Kind == y.Kind &&
-		equalOptional(x.ExitCode, y.ExitCode) &&
+		wire.EqualOptional(x.ExitCode, y.ExitCode) &&
 		x.KeptDisks == y.KeptDisks &&
-		equalList(x.unknownFields, y.unknownFields)
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -1,28 +1,18 @@
 package logv1
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
-	"unicode/utf8"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
-)
 
-// wire is implemented by every message of this package: see protoc-gen-go-wire.
-type wire interface {
-	sizeWire() int
-	writeWire(b []byte, i int) int
-	readWire(r reader)
-}
+	"github.com/blixard/blixard/proto/wire"
+)
 
 // Encode returns the same bytes as proto.MarshalOptions{Deterministic: true}, so equal messages
 // have equal bytes. Encode panics if a string is not valid UTF-8, because no program could decode
 // the message.
 func Encode(m proto.Message) []byte {
-	x, ok := m.(wire)
+	x, ok := m.(wire.Message)
 	if !ok {
 		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 		if err != nil {
@@ -30,86 +20,39 @@ func Encode(m proto.Message) []byte {
 		}
 		return b
 	}
-	b := make([]byte, x.sizeWire())
-	if i := x.writeWire(b, len(b)); i != 0 {
+	b := make([]byte, x.SizeWire())
+	if i := x.WriteWire(b, len(b)); i != 0 {
 		panic(fmt.Sprintf("%T: %d bytes too few were written", m, i))
 	}
 	return b
 }
 
-// Size returns the length of Encode(m), for a message of this package.
-func Size(m proto.Message) int { return m.(wire).sizeWire() }
+// Size returns the length of Encode(m), for a message of this package or of a spec.
+func Size(m proto.Message) int { return m.(wire.Message).SizeWire() }
 
-// Messages are written back to front, so the length of a message is known when its length prefix is
-// written.
-
-func putVarint(b []byte, i int, v uint64) int {
-	if v < 0x80 {
-		b[i-1] = byte(v)
-		return i - 1
+// Decode has the same result as proto.Unmarshal, for any input. m must be empty, and does not refer to b afterwards.
+//
+// Generated code reads what Encode writes. Unknown fields and all errors are left to package proto.
+func Decode(b []byte, m proto.Message) error {
+	if x, ok := m.(wire.Message); ok && wire.TryDecode(b, x) {
+		return nil
 	}
-	i -= protowire.SizeVarint(v)
-	at := i
-	for ; v >= 0x80; v >>= 7 {
-		b[at] = byte(v) | 0x80
-		at++
-	}
-	b[at] = byte(v)
-	return i
+	return proto.Unmarshal(b, m)
 }
 
-func putBool(b []byte, i int, v bool) int {
-	b[i-1] = 0
-	if v {
-		b[i-1] = 1
-	}
-	return i - 1
+// Value is a pointer to a message of this package or of a spec.
+type Value[M any] interface {
+	ShallowCopy() M
+	DeepCopy() M
+	EqualTo(M) bool
 }
 
-func putBytes(b []byte, i int, v []byte) int {
-	i -= len(v)
-	copy(b[i:], v)
-	return i
-}
+// Clone returns a deep copy, as proto.CloneOf does. The copy of nil is nil.
+func Clone[M Value[M]](m M) M { return m.DeepCopy() }
 
-// putString writes a string and its length.
-func putString(b []byte, i int, v string) int {
-	if !utf8.ValidString(v) {
-		panic(fmt.Sprintf("not valid UTF-8, and so not to be encoded: %q", v))
-	}
-	i -= len(v)
-	copy(b[i:], v)
-	return putVarint(b, i, uint64(len(v)))
-}
+// Shallow returns a copy with lists of its own. The copy shares nested messages, maps and bytes with m. The copy of nil is nil.
+func Shallow[M Value[M]](m M) M { return m.ShallowCopy() }
 
-func sizeTimestamp(t *timestamppb.Timestamp) (n int) {
-	if s := t.GetSeconds(); s != 0 {
-		n += 1 + protowire.SizeVarint(uint64(s))
-	}
-	if ns := t.GetNanos(); ns != 0 {
-		n += 1 + protowire.SizeVarint(uint64(ns))
-	}
-	return n + len(t.ProtoReflect().GetUnknown())
-}
-
-func writeTimestamp(b []byte, i int, t *timestamppb.Timestamp) int {
-	i = putBytes(b, i, t.ProtoReflect().GetUnknown())
-	if ns := t.GetNanos(); ns != 0 {
-		i = putVarint(b, i, uint64(ns))
-		i = putVarint(b, i, protowire.EncodeTag(2, protowire.VarintType))
-	}
-	if s := t.GetSeconds(); s != 0 {
-		i = putVarint(b, i, uint64(s))
-		i = putVarint(b, i, protowire.EncodeTag(1, protowire.VarintType))
-	}
-	return i
-}
-
-// backward appends the keys of a map in descending order. Generated code calls it by this name.
-func backward[K cmp.Ordered, V any](keys []K, m map[K]V) []K {
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.SortFunc(keys, func(a, b K) int { return cmp.Compare(b, a) })
-	return keys
-}
+// Equal reports whether two messages have the same fields, as proto.Equal does. Nil differs from an empty message.
+// Unknown fields must also have the same order.
+func Equal[M Value[M]](a, b M) bool { return a.EqualTo(b) }

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/proto/wire"
 )
 
 func TestDecodeMatchesProto(t *testing.T) {
@@ -20,7 +22,7 @@ func TestDecodeMatchesProto(t *testing.T) {
 				t.Fatal(err)
 			}
 			b := Encode(m)
-			if !tryDecode(b, mt.New().Interface().(wire)) {
+			if !wire.TryDecode(b, mt.New().Interface().(wire.Message)) {
 				t.Fatalf("the generated code does not read %v", m)
 			}
 			damaged := append(slices.Clone(b), 0)

@@ -10,12 +10,16 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/blixard/blixard/proto/wire"
 )
 
 // messageTypes returns all message types of this package.
 func messageTypes(t testing.TB) (list []protoreflect.MessageType) {
 	protoregistry.GlobalTypes.RangeMessages(func(mt protoreflect.MessageType) bool {
-		if d := mt.Descriptor(); d.ParentFile().Package() == "blixard.log.v1" && !d.IsMapEntry() {
+		d := mt.Descriptor()
+		isStored := d.ParentFile().Package() == "blixard.log.v1" || d.ParentFile().Path() == "blixard/v1/spec.proto"
+		if isStored && !d.IsMapEntry() {
 			list = append(list, mt)
 		}
 		return true
@@ -38,7 +42,7 @@ func TestEncodeMatchesProto(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, ok := m.Interface().(wire); !ok {
+			if _, ok := m.Interface().(wire.Message); !ok {
 				t.Fatalf("%s has no code of its own", mt.Descriptor().FullName())
 			}
 			if got := Encode(m.Interface()); !bytes.Equal(got, want) {

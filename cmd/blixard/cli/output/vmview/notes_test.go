@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -15,7 +16,7 @@ func nodeName(id uint64) string { return fmt.Sprint("n", id) }
 // built one.
 func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv1.VM {
 	v := &logv1.VM{Name: "web", Uid: "1-1", Run: true, SpecGeneration: 3, Placement: &logv1.Placement{NodeId: 1, Node: "n1"},
-		Spec:   &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
+		Spec:   &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}},
 		Status: &logv1.VMStatus{Phase: phase, Attempt: 1, SpecGeneration: runs, BuiltGeneration: has, Sequence: 10}}
 	for _, f := range change {
 		f(v)
@@ -30,7 +31,7 @@ func TestBuildNotes(t *testing.T) {
 		v.PreparedNodes, v.Spec.Prebuild = []uint64{2}, 3
 	}
 	for want, v := range map[string]*logv1.VM{
-		"": {Name: "a", Spec: &logv1.VMSpec{}, SpecGeneration: 1},
+		"": {Name: "a", Spec: &blixardv1.VMSpec{}, SpecGeneration: 1},
 		"Runner: /nix/store/abc-web (3.0 GiB with its dependencies), on n1|Prepared on n2; pending on n2|The build should be prepared on 3 hosts, but only 1 others": nixVM(up, 3, 3, with),
 		"Spec generation 3 is being built; the VM runs with generation 2 until then":                                                                                 nixVM(up, 2, 2),
 		"Spec generation 3 is built, and takes effect at the next start (blixard vm restart web); the VM runs with generation 2":                                     nixVM(up, 2, 3),

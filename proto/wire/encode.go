@@ -1,0 +1,64 @@
+package wire
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// Messages are written back to front, so the length of a message is known when its length prefix is
+// written.
+
+// PutVarint writes v so that it ends before b[i], and returns where it begins.
+func PutVarint(b []byte, i int, v uint64) int {
+	if v < 0x80 {
+		b[i-1] = byte(v)
+		return i - 1
+	}
+	i -= protowire.SizeVarint(v)
+	at := i
+	for ; v >= 0x80; v >>= 7 {
+		b[at] = byte(v) | 0x80
+		at++
+	}
+	b[at] = byte(v)
+	return i
+}
+
+// PutBool writes a bool.
+func PutBool(b []byte, i int, v bool) int {
+	b[i-1] = 0
+	if v {
+		b[i-1] = 1
+	}
+	return i - 1
+}
+
+// PutBytes writes bytes without their length.
+func PutBytes(b []byte, i int, v []byte) int {
+	i -= len(v)
+	copy(b[i:], v)
+	return i
+}
+
+// PutString writes a string and its length.
+func PutString(b []byte, i int, v string) int {
+	if !utf8.ValidString(v) {
+		panic(fmt.Sprintf("not valid UTF-8, and so not to be encoded: %q", v))
+	}
+	i -= len(v)
+	copy(b[i:], v)
+	return PutVarint(b, i, uint64(len(v)))
+}
+
+// Backward appends the keys of a map in descending order.
+func Backward[K cmp.Ordered, V any](keys []K, m map[K]V) []K {
+	for k := range m {
+		keys = append(keys, k)
+	}
+	slices.SortFunc(keys, func(a, b K) int { return cmp.Compare(b, a) })
+	return keys
+}

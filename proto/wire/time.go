@@ -1,0 +1,99 @@
+package wire
+
+import (
+	"bytes"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// Time is a timestamp or a duration. Both have the same fields, and no generated methods.
+type Time interface {
+	*timestamppb.Timestamp | *durationpb.Duration
+	proto.Message
+	GetSeconds() int64
+	GetNanos() int32
+}
+
+// SizeTime is SizeWire for a Time.
+func SizeTime[T Time](t T) (n int) {
+	if s := t.GetSeconds(); s != 0 {
+		n += 1 + protowire.SizeVarint(uint64(s))
+	}
+	if ns := t.GetNanos(); ns != 0 {
+		n += 1 + protowire.SizeVarint(uint64(ns))
+	}
+	return n + len(t.ProtoReflect().GetUnknown())
+}
+
+// WriteTime is WriteWire for a Time.
+func WriteTime[T Time](b []byte, i int, t T) int {
+	i = PutBytes(b, i, t.ProtoReflect().GetUnknown())
+	if ns := t.GetNanos(); ns != 0 {
+		i = PutVarint(b, i, uint64(ns))
+		i = PutVarint(b, i, protowire.EncodeTag(2, protowire.VarintType))
+	}
+	if s := t.GetSeconds(); s != 0 {
+		i = PutVarint(b, i, uint64(s))
+		i = PutVarint(b, i, protowire.EncodeTag(1, protowire.VarintType))
+	}
+	return i
+}
+
+// Timestamp reads a timestamp.
+func (r *Reader) Timestamp() *timestamppb.Timestamp {
+	seconds, nanos := r.time()
+	return &timestamppb.Timestamp{Seconds: seconds, Nanos: nanos}
+}
+
+// CloneTimestamp returns a copy of a timestamp, which may be nil.
+func CloneTimestamp(t *timestamppb.Timestamp) *timestamppb.Timestamp {
+	if t == nil {
+		return nil
+	}
+	return withUnknownOf(t, &timestamppb.Timestamp{Seconds: t.Seconds, Nanos: t.Nanos})
+}
+
+// Duration reads a duration.
+func (r *Reader) Duration() *durationpb.Duration {
+	seconds, nanos := r.time()
+	return &durationpb.Duration{Seconds: seconds, Nanos: nanos}
+}
+
+// CloneDuration returns a copy of a duration, which may be nil.
+func CloneDuration(t *durationpb.Duration) *durationpb.Duration {
+	if t == nil {
+		return nil
+	}
+	return withUnknownOf(t, &durationpb.Duration{Seconds: t.Seconds, Nanos: t.Nanos})
+}
+
+// EqualTime is EqualTo for a Time.
+func EqualTime[T Time](a, b T) bool {
+	if a == b || a == nil || b == nil {
+		return a == b
+	}
+	isSameTime := a.GetSeconds() == b.GetSeconds() && a.GetNanos() == b.GetNanos()
+	return isSameTime && bytes.Equal(a.ProtoReflect().GetUnknown(), b.ProtoReflect().GetUnknown())
+}
+
+func (r *Reader) time() (seconds int64, nanos int32) {
+	fields := r.Nested()
+	if fields.skipTag(1, protowire.VarintType) {
+		seconds = int64(fields.Varint())
+	}
+	if fields.skipTag(2, protowire.VarintType) {
+		nanos = int32(fields.Varint())
+	}
+	r.Require(!fields.More())
+	return seconds, nanos
+}
+
+func withUnknownOf[T Time](from, to T) T {
+	if unknown := from.ProtoReflect().GetUnknown(); len(unknown) > 0 {
+		to.ProtoReflect().SetUnknown(CloneList(unknown))
+	}
+	return to
+}

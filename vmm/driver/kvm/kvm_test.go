@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"unsafe"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestKernelStructSizes(t *testing.T) {
@@ -14,7 +16,19 @@ func TestKernelStructSizes(t *testing.T) {
 	}
 }
 
+func TestKVMCanBeTurnedOff(t *testing.T) {
+	result, err := Probe(No, t.TempDir(), "1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if result.Usable || !strings.Contains(result.Why, "--kvm no") {
+		t.Errorf("got %+v, want an unusable KVM and the flag as the reason", result)
+	}
+}
+
+// This test opens the real device. If that is emulated, each probe runs until its timeout.
 func TestDecide(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	dir := t.TempDir()
 	decide := func(use Use, boot string) Result {
 		t.Helper()
@@ -23,9 +37,6 @@ func TestDecide(t *testing.T) {
 			t.Fatal(err)
 		}
 		return a
-	}
-	if a := decide(No, "1"); a.Usable || !strings.Contains(a.Why, "--kvm no") {
-		t.Errorf("no: %+v", a)
 	}
 	a := decide(Auto, "1") // must return even with a broken KVM
 	t.Logf("auto: %+v", a)

@@ -459,7 +459,7 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 		patience = 120 * time.Second
 	}
 	last := ""
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	for start := time.Now(); time.Since(start) < patience; time.Sleep(pollInterval(time.Since(start))) {
 		v, node := m.VM(vm)
 		last = fmt.Sprintf("%s on %q: %s %s", recordPhase(v), node, v.GetStatus().GetMessage(), v.GetStatus().GetLastFailure().GetMessage())
 		if v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {

@@ -15,19 +15,27 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
+// eventually calls try until it succeeds, and fails the test after d.
 func eventually(t testing.TB, d time.Duration, what string, try func() error) {
 	t.Helper()
-	end := time.Now().Add(d)
+	start := time.Now()
 	for {
 		err := try()
 		if err == nil {
 			return
 		}
-		if time.Now().After(end) {
+		if time.Since(start) > d {
 			t.Fatalf("%s: not within %s: %v", what, d, err)
 		}
-		time.Sleep(30 * time.Millisecond)
+		time.Sleep(pollInterval(time.Since(start)))
 	}
+}
+
+// pollInterval grows with the time that a test has waited. Most polls run a command or read the whole state
+// of the cluster, so frequent ones would take the CPU from the guests that the test waits for.
+func pollInterval(waited time.Duration) time.Duration {
+	const shortest, longest = 30 * time.Millisecond, 400 * time.Millisecond
+	return min(shortest+waited/4, longest)
 }
 
 func testContext(t testing.TB) context.Context {

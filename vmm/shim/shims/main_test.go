@@ -3,6 +3,7 @@ package shims
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -47,6 +48,13 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	os.Setenv("BLIXARD_SHIM", shimBinary)
+
+	// The parallel tests only wait for deadlines, so they don't need a core each.
+	flag.Parse()
+	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
+		_ = f.Value.Set("6")
+	}
+
 	code := m.Run()
 	os.RemoveAll(tmp)
 	os.Exit(code)

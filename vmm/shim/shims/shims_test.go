@@ -106,6 +106,7 @@ func TestNamespaceHoldsForks(t *testing.T) {
 
 // Without a namespace or cgroup, a child of the program survives and keeps the directory locked.
 func TestLooseForksKeepTheLock(t *testing.T) {
+	t.Parallel()
 	h := newHost(t)
 	s := h.spawn(h.program("sh", "-c", "setsid sleep 6.0881 & exec sleep 300"))
 	h.eventually("it forked", func() bool { return running("6.0881") > 0 })

@@ -93,6 +93,7 @@ func TestSteps(t *testing.T) {
 }
 
 func TestStepsThatFail(t *testing.T) {
+	t.Parallel()
 	bothWays(t, func(h *host, namespace bool) {
 		for words, steps := range map[string]shim.Steps{
 			"blixard: false failed: the process ended with exit code 1": {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
@@ -116,6 +117,7 @@ func TestStepsThatFail(t *testing.T) {
 
 // The end of a helper fails a program that continues, but not one that ends a moment later.
 func TestAProgramLeftAlone(t *testing.T) {
+	t.Parallel()
 	bothWays(t, func(h *host, namespace bool) {
 		for _, c := range []struct {
 			beside, main, says string
@@ -212,6 +214,7 @@ func TestStepsCanBeStopped(t *testing.T) {
 // A shim that is killed at its deadline, while a step hangs or the program runs,
 // takes all of it along. A long step does not keep the page from being looked at.
 func TestStepsDieWithTheShim(t *testing.T) {
+	t.Parallel()
 	needNamespaces(t)
 	for _, script := range []string{"sleep 300.0884", ":"} {
 		h := newHost(t)

@@ -8,9 +8,13 @@ default:
 demo *args:
     scripts/demo {{args}}
 
-# Set up, lint, and run the tests, as CI does (--quick: without VMs or daemons)
+# Set up, and run the tests (--quick: without VMs or daemons)
 test *flags:
     scripts/test {{flags}}
+
+# The tests, the lint and a few planted bugs, as CI runs them
+ci:
+    .ci/run
 
 # Also run the tests that take too long for CI
 test-slow *args:

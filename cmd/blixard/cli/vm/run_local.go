@@ -124,7 +124,7 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 	machine, _ := os.Hostname()
 	base := regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(filepath.Base(m.source)), "")
 	name := fmt.Sprintf("local-%.30s-%.6x", base, sha256.Sum256([]byte(machine+":"+m.source)))
-	outcome := "The volume %s has its copy from an earlier run; 'blixard volume delete %[1]s' discards that."
+	outcome := "The volume %s has the files from an earlier run; 'blixard volume delete %[1]s' discards them."
 	if _, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name}); connect.CodeOf(err) == connect.CodeNotFound {
 		outcome = "The directory is copied into the volume %s once. Later changes are not copied in either direction."
 	} else if err != nil {

@@ -81,8 +81,8 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return err
 		} else if err == nil && v.Status.Phase != blixardv1.VolumePhase_VOLUME_PHASE_WAITING {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + v.Name + " already has an earlier copy of " + share.Source,
-				Next: "'blixard volume delete " + v.Name + "' discards that copy"}
+			return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + v.Name + " already has an earlier version of " + share.Source,
+				Next: "'blixard volume delete " + v.Name + "' discards that version"}
 		}
 	}
 	// Only the socket of the VM's host accepts its shares. Another machine may have other files at the same paths.

@@ -97,7 +97,7 @@ func choosePorts(s *session.Session, f *specfile.Project, existing map[string]*b
 // localPrefix begins the tag of a share and the name of a disk for a local mount.
 const localPrefix = "local-"
 
-// LocalVolumeName returns the name of the volume with the copy of a local directory.
+// LocalVolumeName returns the name of the volume with the files of a local directory.
 func LocalVolumeName(project, path string) string {
 	return fmt.Sprintf("%.24s_%s%.16s-%.4x", project, localPrefix, compose.DefaultName(path), sha256.Sum256([]byte(project+"/"+path)))
 }
@@ -114,7 +114,7 @@ func (m mounter) notef(format string, args ...any) {
 	m.project.Notes = append(m.project.Notes, m.service.Name+": "+fmt.Sprintf(format, args...))
 }
 
-// add adds a copy, a live share or a volume. A writable mount keeps the form that has its data.
+// add adds an upload, a live share or a volume. A writable mount keeps the form that has its data.
 func (m mounter) add(mount specfile.LocalMount, name string) error {
 	if mount.ReadOnly {
 		m.addCopy(mount)

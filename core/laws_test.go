@@ -58,7 +58,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 	},
 	{
 		from:   "cmd/blixard-guest",
-		to:     "vmm/guest/testparams vmm/guest/marks",
+		to:     "vmm/guest/testparams vmm/guest/testmarks",
 		reason: "the agent in users' VMs has no test behaviour",
 	},
 	{

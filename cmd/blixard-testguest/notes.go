@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
-	"github.com/blixard/blixard/vmm/guest/marks"
 	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/guest/testmarks"
 	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
 // A note identifies the last VM that wrote a disk. The note is written at a fixed offset, and at the
-// end of the disk to prove its size. Package marks adds a history of all starts.
+// end of the disk to prove its size. Package testmarks adds a history of all starts.
 const (
 	noteBytes = 512
 	noteAt    = 1 << 20
@@ -58,7 +58,7 @@ func leaveNote(out *pid1.Console, serial string, p testparams.Params) error {
 	if readOnly {
 		mark = ""
 	}
-	all, err := marks.Append(f, marks.Offset, mark)
+	all, err := testmarks.Append(f, testmarks.Offset, mark)
 	if err != nil {
 		return err
 	}

@@ -110,7 +110,7 @@ func readMeta(r io.ReaderAt, offset int64) (meta, error) {
 	return m, nil
 }
 
-// readFull fills b. The end of the file is ErrCorrupt, and an I/O error is not.
+// readFull fills b from the file of bbolt. The end of the file is ErrCorrupt, and an I/O error is not.
 func readFull(r io.ReaderAt, b []byte, offset int64) error {
 	n, err := r.ReadAt(b, offset)
 	if n == len(b) {

@@ -34,7 +34,7 @@ func MemberClient(c *client.Client) logv1connect.MemberServiceClient {
 	return client.Service(c, logv1connect.NewMemberServiceClient)
 }
 
-// ProcessSpec returns the record of a small VM.
+// ProcessSpec returns the spec of a small VM, for tests of the API.
 func ProcessSpec() *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/sleep", "1"}}}}
 }

@@ -11,7 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -28,7 +28,7 @@ type Driver interface {
 type Session interface {
 	// RequestStop resumes a paused guest and presses the power button. The call does not wait for the
 	// guest to react.
-	RequestStop(context.Context, *shims.Shim) error
+	RequestStop(context.Context, *shimclient.Shim) error
 	// Pause suspends the guest, and is idempotent.
 	Pause(context.Context) error
 	// Resume continues the guest, and is idempotent.

@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -59,7 +59,7 @@ func (h *Host) listUIDs() ([]string, error) {
 		if err != nil {
 			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
 			// when its lease expires.
-			if shims.Dead(dir) {
+			if shimclient.Dead(dir) {
 				err = os.RemoveAll(dir)
 			}
 			h.cfg.Log.Warn("ignoring a run directory that belongs to no VM", "dir", dir, "err", err)
@@ -105,17 +105,17 @@ func (v *vm) adoptInstance() {
 		_, err := v.h.users.Assign(v.uid, rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)
 	}
-	s, st, err := shims.Adopt(v.paths.Run)
+	s, st, err := shimclient.Adopt(v.paths.Run)
 	switch {
 	case err != nil:
 		// In doubt, the VM counts as alive.
 		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", rec.Instance, "err", err)
 		v.alive = true
-	case st.Fate == shims.Alive || st.Fate == shims.Silent:
+	case st.Fate == shimclient.Alive || st.Fate == shimclient.Silent:
 		v.shim, v.alive = s, true
 		if st.Shim != nil {
 			rec.Instance = st.Shim.Instance
-			if st.Fate == shims.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
+			if st.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
 				rec.reconcileLease(*st.Shim)
 			}
 		}

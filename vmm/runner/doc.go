@@ -47,7 +47,7 @@
 //
 // # Liveness
 //
-// Only an instance's lock, process and cgroup determine whether it is alive (shims.Dead). The file
+// Only an instance's lock, process and cgroup determine whether it is alive (shimclient.Dead). The file
 // instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
 // that no shim recorded.
 //

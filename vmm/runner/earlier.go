@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
@@ -192,7 +192,7 @@ func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) 
 		return err
 	}
 	for _, dir := range instances {
-		if start, err := vmdir.ReadStart(dir); err == nil && !shims.Dead(dir) {
+		if start, err := vmdir.ReadStart(dir); err == nil && !shimclient.Dead(dir) {
 			cfg.Log.Warn("killing a VM that this node has started under an earlier identity; its disks are kept", "vm", start.Instance)
 		}
 	}
@@ -246,7 +246,7 @@ func killUntilEnded(ctx context.Context, instances []string, serversDir string) 
 
 // killInstanceIn kills the instance in a run directory. The result is nil once no process of it exists or can start.
 func killInstanceIn(dir string) error {
-	if err := shims.Sweep(dir); err != nil {
+	if err := shimclient.Sweep(dir); err != nil {
 		return fmt.Errorf("kill the VM in %s: %w", dir, err)
 	}
 
@@ -254,7 +254,7 @@ func killInstanceIn(dir string) error {
 	if err != nil {
 		return fmt.Errorf("cancel the start of the VM in %s: %w", dir, err)
 	}
-	if !isWithdrawn || !shims.Dead(dir) {
+	if !isWithdrawn || !shimclient.Dead(dir) {
 		return fmt.Errorf("a process of a VM has not ended, and has locked %s", filepath.Join(dir, vmdir.LockFile))
 	}
 	return nil

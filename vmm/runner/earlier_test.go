@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -28,7 +28,7 @@ func TestOnlyEarlierHostsOfTheDataDirectoryAreEnded(t *testing.T) {
 	neighbor := successor
 	neighbor.StateDir = filepath.Join(t.TempDir(), "host")
 	for name, cfg := range map[string]Config{"the same host": present, "another node with the same run root": neighbor} {
-		if err := EndEarlierHosts(t.Context(), cfg); err != nil || shims.Dead(run) {
+		if err := EndEarlierHosts(t.Context(), cfg); err != nil || shimclient.Dead(run) {
 			t.Fatalf("%s has ended the VM, or has failed: %v", name, err)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -59,11 +59,11 @@ func (v *vm) abandon(a vmm.Action) error {
 	v.spawning.Lock()
 	defer v.spawning.Unlock()
 	v.abandonedBy = a.ID
-	return shims.Halt(v.paths.Run)
+	return shimclient.Halt(v.paths.Run)
 }
 
 // spawnUnlessAbandoned calls spawn, unless an Abandon has overtaken the action.
-func (v *vm) spawnUnlessAbandoned(a vmm.Action, spawn func() (*shims.Shim, error)) (*shims.Shim, error) {
+func (v *vm) spawnUnlessAbandoned(a vmm.Action, spawn func() (*shimclient.Shim, error)) (*shimclient.Shim, error) {
 	v.spawning.Lock()
 	defer v.spawning.Unlock()
 	if a.ID < v.abandonedBy {

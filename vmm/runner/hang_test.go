@@ -6,7 +6,7 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // blockQueue makes the queue of a VM hang, as a write to a hung disk does. It returns the VM, and the end of the hang.
@@ -46,7 +46,7 @@ func TestAbandonVoidsOnlyEarlierStarts(t *testing.T) {
 
 	b.must(vmm.Abandon, i, nil)
 	release()
-	if err := <-result; !errors.Is(err, errAbandoned) || !shims.Dead(v.paths.Run) {
+	if err := <-result; !errors.Is(err, errAbandoned) || !shimclient.Dead(v.paths.Run) {
 		t.Fatalf("the earlier start has ended with %v", err)
 	}
 

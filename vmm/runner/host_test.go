@@ -28,7 +28,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
@@ -41,8 +41,8 @@ func TestMain(m *testing.M) {
 	if routerproc.Called() {
 		os.Exit(routerproc.Main())
 	}
-	if shims.Called() {
-		os.Exit(shims.Main())
+	if shimclient.Called() {
+		os.Exit(shimclient.Main())
 	}
 	if fakevmm.Called() {
 		fakevmm.Main()
@@ -124,7 +124,7 @@ func newBench(t testing.TB, change ...func(*Config)) *bench {
 		}
 		dirs, _ := filepath.Glob(filepath.Join(run, "*", "v", "*"))
 		for _, d := range dirs {
-			_ = shims.Sweep(d)
+			_ = shimclient.Sweep(d)
 		}
 		if b.h != nil && b.h.cgroups != nil {
 			_ = b.h.cgroups.Sweep(nil)
@@ -424,8 +424,8 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	b.awaitExit(failed, driver.BootFailed)
 	before := b.queryShim(alive)
 	b.h.Close()
-	_ = shims.Sweep(b.h.paths.runOf("1-3")) // kills the shim too
-	for !shims.Dead(b.h.paths.runOf("1-2")) {
+	_ = shimclient.Sweep(b.h.paths.runOf("1-3")) // kills the shim too
+	for !shimclient.Dead(b.h.paths.runOf("1-2")) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	b.openHost()
@@ -453,7 +453,7 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 // queryShim returns the state that a live instance's shim reports.
 func (b *bench) queryShim(i shim.Instance) shim.State {
 	b.t.Helper()
-	s, st, err := shims.Adopt(b.h.paths.runOf(i.UID))
+	s, st, err := shimclient.Adopt(b.h.paths.runOf(i.UID))
 	if err != nil || s == nil {
 		b.t.Fatalf("%v: %+v %v", i, st, err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // This file spawns an instance, monitors it and records its exit.
@@ -57,7 +57,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup, Inherit: c.Inherit,
 		Locks: v.dirsToLock(),
 	}
-	s, err := v.spawnUnlessAbandoned(a, func() (*shims.Shim, error) { return v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, start) })
+	s, err := v.spawnUnlessAbandoned(a, func() (*shimclient.Shim, error) { return v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, start) })
 	if err == nil {
 		v.attachShim(s)
 		return nil
@@ -65,7 +65,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	if v.h.ctx.Err() != nil {
 		return err // the host is closing: the next daemon checks the instance
 	}
-	dead := shims.Dead(v.paths.Run)
+	dead := shimclient.Dead(v.paths.Run)
 	if dead {
 		v.cancelStart()
 		dead = !v.alive
@@ -79,16 +79,16 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		return fmt.Errorf("start: %w", err)
 	}
 	switch {
-	case errors.Is(err, shims.ErrLapsed):
+	case errors.Is(err, shimclient.ErrLapsed):
 		return v.failStart(driver.Lapsed, err)
-	case errors.Is(err, shims.ErrExec):
+	case errors.Is(err, shimclient.ErrExec):
 		return v.failStart(driver.BootFailed, err)
 	}
 	return v.failStart(driver.StartFailed, err)
 }
 
 // attachShim marks the instance of a new shim as alive, and monitors it.
-func (v *vm) attachShim(s *shims.Shim) {
+func (v *vm) attachShim(s *shimclient.Shim) {
 	v.shim, v.alive, v.ready, v.paused = s, true, false, false
 	v.rec.Exit = nil
 	v.watchInstance()
@@ -132,7 +132,7 @@ func (v *vm) watchInstance() {
 		if s != nil {
 			_, _ = s.Wait(ctx) // checkExit reads the exit, in the queue
 		}
-		for pause := time.Millisecond; !shims.Dead(v.paths.Run); pause = min(2*pause, 200*time.Millisecond) {
+		for pause := time.Millisecond; !shimclient.Dead(v.paths.Run); pause = min(2*pause, 200*time.Millisecond) {
 			select {
 			case <-ctx.Done():
 				return
@@ -205,7 +205,7 @@ func (v *vm) setDiskStats(disks func(context.Context) (read, written uint64, err
 // checkExit checks whether a live instance has exited. If so, it records the exit and releases the
 // instance's resources.
 func (v *vm) checkExit() {
-	if !v.alive || !shims.Dead(v.paths.Run) {
+	if !v.alive || !shimclient.Dead(v.paths.Run) {
 		return
 	}
 	v.rec.Exit, v.rec.NeverRan = v.readExit(), v.rec.NeverRan && !v.ready
@@ -242,13 +242,13 @@ func (v *vm) stopWatching() {
 
 // readExit returns how an instance ended, or nil if that is unknown.
 func (v *vm) readExit() *vmm.Exit {
-	_, st, err := shims.Adopt(v.paths.Run)
+	_, st, err := shimclient.Adopt(v.paths.Run)
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read how a VM has ended", "vm", v.rec.Instance, "err", err)
 		return nil
 	}
 	switch {
-	case st.Fate == shims.Ended && st.Exit.Instance == v.rec.Instance:
+	case st.Fate == shimclient.Ended && st.Exit.Instance == v.rec.Instance:
 		s := v.session
 		if s == nil { // the instance exited while no daemon was running
 			s = v.h.driverOf(v.rec).OpenSession(v.paths, func(driver.State) {})
@@ -274,10 +274,10 @@ func (v *vm) readExit() *vmm.Exit {
 }
 
 // withShim calls f with a connection to the shim, and reconnects once if the connection is broken.
-func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) error) error {
+func (v *vm) withShim(ctx context.Context, f func(context.Context, *shimclient.Shim) error) error {
 	for again := false; ; again = true {
 		if v.shim == nil {
-			s, st, err := shims.Adopt(v.paths.Run)
+			s, st, err := shimclient.Adopt(v.paths.Run)
 			if err != nil {
 				return err
 			}
@@ -289,7 +289,7 @@ func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) 
 		ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 		err := f(ctx, v.shim)
 		cancel()
-		if !errors.Is(err, shims.ErrGone) || again {
+		if !errors.Is(err, shimclient.ErrGone) || again {
 			return err
 		}
 		v.shim.Close()

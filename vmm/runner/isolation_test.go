@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -65,7 +65,7 @@ func TestVMRunsInOwnCgroup(t *testing.T) {
 	b.awaitExit(i, driver.Killed)
 	b.must(vmm.Kill, old, nil)
 	b.awaitExit(old, driver.Killed)
-	if !shims.Dead(b.h.paths.runOf("1-5")) {
+	if !shimclient.Dead(b.h.paths.runOf("1-5")) {
 		t.Error("it is not dead")
 	}
 	second := newInstance("1-5", 2)

@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // MigrationStream identifies one stream of a live migration: the guest's memory, or one disk.
@@ -120,7 +120,7 @@ func (v *vm) startSend(a vmm.Action) error {
 
 // mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call
 // it.
-func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shims.Dead(v.paths.Run) }
+func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shimclient.Dead(v.paths.Run) }
 
 // progressReporter returns a function that reports a migration's progress, at most once per
 // progressInterval.

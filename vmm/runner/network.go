@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // NetworkMode is the way in which a host connects its VMs to routed networks.
@@ -67,7 +67,7 @@ func (h *Host) endOldRouters() {
 	for _, entry := range hosts {
 		other := layout{run: filepath.Join(h.cfg.RunRoot, entry.Name())}
 		vms, _ := filepath.Glob(filepath.Join(other.runsDir(), "*"))
-		if other.run != h.paths.run && router.IsRunning(other.routerDir()) && !slices.ContainsFunc(vms, func(dir string) bool { return !shims.Dead(dir) }) {
+		if other.run != h.paths.run && router.IsRunning(other.routerDir()) && !slices.ContainsFunc(vms, func(dir string) bool { return !shimclient.Dead(dir) }) {
 			h.warnIfError("failed to end the router of an earlier host", router.LeaveAbandoned(h.ctx, other.routerDir()))
 		}
 	}

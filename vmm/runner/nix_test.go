@@ -25,7 +25,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // fakeNix is a fake Builder whose runners are shell scripts. A path that no VM holds is deleted at
@@ -301,7 +301,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	held, before := s.Roots(), b.queryShim(i)
 	s.held["gone"] = map[string]bool{"x": true} // as if left by an interrupted build
 	b.h.Close()
-	_ = shims.Sweep(b.h.paths.runOf("1-2"))
+	_ = shimclient.Sweep(b.h.paths.runOf("1-2"))
 	b.openHost()
 	r := b.awaitReady(i)
 	if b.queryShim(i).VM != before.VM || r.SpecGeneration != 1 {

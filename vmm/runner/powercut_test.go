@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/hypervisor"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -47,7 +47,7 @@ func testPowerCut(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "up name=")
 	r.h.Close()
 	hostDisk.CutPower()
-	if err := shims.Sweep(r.h.paths.runOf(i.UID)); err != nil {
+	if err := shimclient.Sweep(r.h.paths.runOf(i.UID)); err != nil {
 		t.Fatal(err)
 	}
 	hostDisk.PowerOn()

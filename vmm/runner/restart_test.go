@@ -9,7 +9,7 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -25,7 +25,7 @@ func TestPowerCutIsReportedAsHostRestarted(t *testing.T) {
 	if err := unix.Kill(shim, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for !shims.Dead(b.h.paths.runOf(i.UID)) {
+	for !shimclient.Dead(b.h.paths.runOf(i.UID)) {
 		unix.Nanosleep(&unix.Timespec{Nsec: 1e7}, nil)
 	}
 	dir := filepath.Join(b.h.paths.statesDir(), i.UID)
@@ -85,7 +85,7 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 				t.Error("the guest was ready, and is reported as one that never ran")
 			}
 			r.h.Close()
-			for !shims.Dead(run) {
+			for !shimclient.Dead(run) {
 				unix.Nanosleep(&unix.Timespec{Nsec: 1e7}, nil)
 			}
 			if r.openHost(); r.awaitDown(i).NeverRun {

@@ -11,7 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -33,8 +33,8 @@ func TestLateShimDoesNotStartVM(t *testing.T) {
 	}
 	// Recreate the killed daemon's state: a start file, a record and no process.
 	b.h.Close()
-	_ = shims.Sweep(run)
-	for !shims.Dead(run) {
+	_ = shimclient.Sweep(run)
+	for !shimclient.Dead(run) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	os.Remove(witness)

@@ -21,7 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim/lease"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // liveNode is a running core.Node with its goroutines and I/O:
@@ -189,7 +189,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		Devices:     devices,
 		Cgroup:      d.cfg.Cgroup,
 		TemplateDir: d.cfg.Templates,
-		Spawner:     shims.Spawner{Nice: *cmp.Or(d.cfg.GuestNice, new(defaultGuestNice))},
+		Spawner:     shimclient.Spawner{Nice: *cmp.Or(d.cfg.GuestNice, new(defaultGuestNice))},
 		Users:       d.cfg.VMUsers,
 		Jailer:      d.cfg.Jailer,
 		KVM:         d.cfg.KVM,

@@ -21,7 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim/lease"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -276,7 +276,7 @@ func (s *shutdown) printRunning(names []string) {
 }
 
 func hasLiveVMs(runDir string) bool {
-	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shims.Dead(dir) })
+	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shimclient.Dead(dir) })
 }
 
 // sleep waits for d, and reports whether ctx is still active.

@@ -15,13 +15,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
-	"github.com/blixard/blixard/vmm/guest/marks"
+	"github.com/blixard/blixard/vmm/guest/testmarks"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestDiskMatrix tries each kind of storage against each command and event that can
-// touch it. Each start of a VM appends a mark to each of its disks (package marks), and
+// touch it. Each start of a VM appends a mark to each of its disks (package testmarks), and
 // prints all marks on that disk. A disk that was lost, reset, mixed up or replaced by an
 // older copy lacks some of the marks that were printed before.
 //
@@ -280,7 +280,7 @@ func newMatrix(t *testing.T) *matrix {
 	seed := filepath.Join(programs, "seed")
 	f, err := os.Create(seed)
 	if err == nil {
-		_, err = marks.Append(f, marks.Offset, "seed")
+		_, err = testmarks.Append(f, testmarks.Offset, "seed")
 		err = errors.Join(err, f.Truncate(8<<20), f.Close())
 	}
 	if err != nil {

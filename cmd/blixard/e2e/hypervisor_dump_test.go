@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver/qmp"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -19,7 +19,7 @@ import (
 // waits for an interrupt. The daemon must have exited, because QEMU's socket serves only one client.
 func (n *Node) dumpHypervisors() (text string) {
 	for _, dir := range n.VMDirs() {
-		s, state, err := shims.Adopt(dir)
+		s, state, err := shimclient.Adopt(dir)
 		if err != nil || state.Shim == nil {
 			continue
 		}

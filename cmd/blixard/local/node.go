@@ -22,7 +22,7 @@ import (
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -249,7 +249,7 @@ func (n *Node) VMDirs() []string { return daemon.VMDirs(n.RunDir) }
 func (n *Node) RunningVMs() map[string]shim.State {
 	running := map[string]shim.State{}
 	for _, dir := range n.VMDirs() {
-		s, state, err := shims.Adopt(dir)
+		s, state, err := shimclient.Adopt(dir)
 		if s != nil {
 			s.Close()
 		}
@@ -264,7 +264,7 @@ func (n *Node) RunningVMs() map[string]shim.State {
 func (n *Node) KillVMs() error {
 	var errs []error
 	for _, dir := range n.VMDirs() {
-		errs = append(errs, shims.Sweep(dir))
+		errs = append(errs, shimclient.Sweep(dir))
 	}
 	return errors.Join(append(errs, daemon.KillBlockServers(n.RunDir))...)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Number is the generated bug that this process runs with; 0: none. See package
-// sim/mutants/generated, which adds the code that asks for it.
+// sim/mutants/generator, which adds the code that asks for it.
 var Number, _ = strconv.Atoi(os.Getenv("BLIXARD_BUG"))
 
 var (

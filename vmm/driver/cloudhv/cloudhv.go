@@ -34,7 +34,7 @@ func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.
 	return httpvm.Open("cloud-hypervisor", dir, newAPI(dir, d.log), onState)
 }
 
-// PrepareCommand implements driver.Driver.
+// PrepareCommand returns the command line of cloud-hypervisor for a boot.
 func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

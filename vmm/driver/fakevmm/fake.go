@@ -21,7 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/marks"
+	"github.com/blixard/blixard/vmm/guest/testmarks"
 	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
@@ -499,14 +499,14 @@ func (f *fake) writeMarks(p testparams.Params) {
 			fmt.Printf("blixard-guest: error: disk %s: not found\n", serial)
 			continue
 		}
-		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(marks.Offset)
+		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(testmarks.Offset)
 		if f.machine.Drives[i].ReadOnly {
 			mark = ""
 		}
 		if f.machine.Drives[i].Format == "qcow2" {
 			at = 1 << 30
 		}
-		all, err := marks.Append(f.drives[i], at, mark)
+		all, err := testmarks.Append(f.drives[i], at, mark)
 		if err != nil {
 			fmt.Printf("blixard-guest: error: disk %s: %v\n", serial, err)
 			continue

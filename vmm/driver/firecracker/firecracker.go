@@ -35,7 +35,7 @@ func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.
 	return httpvm.Open("Firecracker", dir, api{control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}, dir}, onState)
 }
 
-// PrepareCommand implements driver.Driver.
+// PrepareCommand returns the command line of Firecracker for a boot, and writes its configuration file.
 func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

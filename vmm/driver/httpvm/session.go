@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -148,7 +148,7 @@ func (s *Session) Pause(ctx context.Context) error { return s.setPaused(ctx, tru
 func (s *Session) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
 
 // RequestStop implements driver.Session.
-func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
+func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
 	for {

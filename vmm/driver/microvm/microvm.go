@@ -83,7 +83,7 @@ func LookupUser(logger *slog.Logger) *shim.User {
 	return found
 }
 
-// PrepareCommand implements driver.Driver.
+// PrepareCommand returns the command that starts the microvm.nix runner of a NixOS VM.
 func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Command, error) {
 	p, a, i := b.Dir, b.Assignment, b.Instance
 	if !d.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {

@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // A Nix runner that accepts extra QEMU arguments (nix.TakesArgs) gets a second QMP socket. The
@@ -103,7 +103,7 @@ func (d *Driver) openQMPSession(p driver.Dir, onState func(driver.State)) driver
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *qmpSession) RequestStop(ctx context.Context, h *shims.Shim) error {
+func (s *qmpSession) RequestStop(ctx context.Context, h *shimclient.Shim) error {
 	if err := s.qemu.ResumeIfPaused(ctx); err != nil {
 		return err
 	}

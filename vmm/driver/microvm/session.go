@@ -23,7 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // socketSession polls the runner's own hypervisor socket until the guest runs, and later connects only
@@ -176,7 +176,7 @@ func (s *socketSession) setPaused(ctx context.Context, pause bool) error {
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *socketSession) RequestStop(ctx context.Context, h *shims.Shim) error {
+func (s *socketSession) RequestStop(ctx context.Context, h *shimclient.Shim) error {
 	s.mu.Lock()
 	wasPaused := s.paused
 	s.mu.Unlock()

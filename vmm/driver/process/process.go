@@ -21,7 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // Driver runs plain programs.
@@ -60,7 +60,7 @@ func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Run
 	return nil, nil
 }
 
-// PrepareCommand implements driver.Driver.
+// PrepareCommand returns the command of a program that runs without a hypervisor.
 func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	p, a, i := b.Dir, b.Assignment, b.Instance
 	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
@@ -101,7 +101,7 @@ func (Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Sessi
 
 type session struct{ dir driver.Dir }
 
-func (s session) RequestStop(ctx context.Context, sh *shims.Shim) error {
+func (s session) RequestStop(ctx context.Context, sh *shimclient.Shim) error {
 	return errors.Join(s.Resume(ctx), sh.Kill(ctx, syscall.SIGTERM))
 }
 

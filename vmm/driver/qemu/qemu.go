@@ -35,7 +35,7 @@ func New(m Machine, log *slog.Logger) *Driver { return &Driver{m, log} }
 // Machine returns the settings with which the driver was created.
 func (d *Driver) Machine() Machine { return d.machine }
 
-// PrepareCommand implements driver.Driver.
+// PrepareCommand returns the command line of QEMU for a boot.
 func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	dir := b.Dir
 	argv, err := d.machine.buildArgv(b)

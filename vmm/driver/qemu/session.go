@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/runner/migrate"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // Session keeps a QMP connection to one running QEMU.
@@ -243,7 +243,7 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 }
 
 // RequestStop implements driver.Session.
-func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
+func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	s.mu.Lock()
 	s.stopping = true
 	s.mu.Unlock()

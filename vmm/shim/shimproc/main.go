@@ -1,5 +1,5 @@
 // Package shimproc is the shim as a process: it performs the outputs of [shim.Machine]. A daemon
-// imports it to act as its own shim if blixard-shim is not installed (see package shims).
+// imports it to act as its own shim if blixard-shim is not installed (see package shimclient).
 //
 // One thread waits in poll(2) for the daemon's socket, the end of the program, and the next read of
 // the page. The same thread forks, because PDEATHSIG applies to the forking thread. A program

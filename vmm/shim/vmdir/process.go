@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -95,45 +93,6 @@ func KillProcess(p shim.Process) error {
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("kill %d: %w", p.PID, err)
-	}
-	return nil
-}
-
-// CgroupEmpty reports whether a cgroup and its descendants have no processes. A missing cgroup is
-// empty.
-func CgroupEmpty(dir string) (bool, error) {
-	b, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
-	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {
-		_, err := os.Stat(dir)
-		if errors.Is(err, os.ErrNotExist) {
-			return true, nil
-		}
-		return false, fmt.Errorf("%s is not a cgroup of version 2", dir)
-	}
-	if err != nil {
-		return false, err
-	}
-	return bytes.Contains(b, []byte("populated 0\n")), nil
-}
-
-// KillCgroup kills whatever is in the cgroup, waits until it is empty, at most
-// for patience, and removes it.
-func KillCgroup(dir string, timeout time.Duration) error {
-	for deadline := time.Now().Add(timeout); ; time.Sleep(2 * time.Millisecond) {
-		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
-			return nil
-		}
-		if empty, err := CgroupEmpty(dir); err != nil {
-			return err
-		} else if empty {
-			break
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("cgroup %s is not empty", dir)
-		}
-	}
-	if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("cgroup %s: %w", dir, err)
 	}
 	return nil
 }

@@ -18,8 +18,8 @@ func SameCopy(a, b *logv1.CopyID) bool {
 	return a.GetNodeId() == b.GetNodeId() && (a.GetCopy() == b.GetCopy() || mutant.On("AddByHost"))
 }
 
-// NeedsSession reports whether a copy must catch up, be dropped, be verified, or show that it works again. The
-// writer's host then runs a session, even without a guest.
+// NeedsSession reports whether a host's order has a mirror that must catch up, be dropped, be verified, or show
+// that it works again. The writer's host then runs a session, even without a guest.
 func NeedsSession(o *logv1.ReplicationOrder) bool {
 	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool {
 		mustJoin := !p.InSync && !p.Retiring

@@ -2,15 +2,15 @@ package host
 
 import (
 	"github.com/blixard/blixard/vmm/network/router/routerproc"
-	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // ChildMain returns the main function of this process if the daemon has started it, and otherwise nil.
 func ChildMain() func() int {
 	switch {
-	case shims.Called(): // the parent of a VM
-		return shims.Main
+	case shimclient.Called(): // the parent of a VM
+		return shimclient.Main
 	case routerproc.Called(): // the router of the host
 		return routerproc.Main
 	case blockserver.Called(): // the server of one copy of a volume

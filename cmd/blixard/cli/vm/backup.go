@@ -412,8 +412,8 @@ func readDisk(s *session.Session, r *blixardv1.ReadDiskRequest, w *backupfile.Wr
 	return copyDiskStream(stream, w.WriteDiskPart)
 }
 
-// copyDiskStream passes each part of a disk or snapshot stream to write, and fails if the end marker
-// is missing.
+// copyDiskStream receives a disk or a snapshot for 'vm backup'. It passes each part to write, and fails if the
+// end marker is missing.
 func copyDiskStream[T any, P interface {
 	*T
 	GetData() *blixardv1.DiskData

@@ -1,8 +1,8 @@
-// Package marks lets guests record their starts on their disks.
+// Package testmarks lets guests record their starts on their disks.
 //
 // Each start appends one mark. A test can then distinguish the right disk from an empty disk, an
 // older copy and another VM's disk.
-package marks
+package testmarks
 
 import (
 	"bytes"

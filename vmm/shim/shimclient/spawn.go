@@ -1,4 +1,4 @@
-package shims
+package shimclient
 
 import (
 	"context"
@@ -43,7 +43,7 @@ type Spawner struct {
 // Called reports whether this process was started as a shim.
 func Called() bool { return len(os.Args) > 0 && filepath.Base(os.Args[0]) == shimproc.Name }
 
-// Main is that shim's main.
+// Main runs a shim that the daemon has spawned from its own program (see Called), and returns the exit code.
 func Main() int { return shimproc.Main(os.Args[1:]) }
 
 // Spawn starts a VM with the default Spawner.

@@ -1,4 +1,4 @@
-package shims
+package shimclient
 
 import (
 	"bufio"

@@ -1,4 +1,4 @@
-// Command generated makes random small changes to the pure packages, and reports which of
+// Command generator makes random small changes to the pure packages, and reports which of
 // them no test and no seed of the simulator finds. scripts/mutants --generated starts it.
 //
 // # The model
@@ -88,7 +88,7 @@ func runCommand(args []string) error {
 	if *dir, err = filepath.Abs(*dir); err != nil {
 		return err
 	}
-	equivalent, err := readRecords("sim/mutants/generated/equivalent.txt")
+	equivalent, err := readRecords("sim/mutants/generator/equivalent.txt")
 	if err != nil {
 		return err
 	}

@@ -80,6 +80,7 @@ func neutralizeStrings(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.IsMap():
+		case f.FullName() == "blixard.v1.NixosDisk.mount_point" && v.String() == "/": // selects the root disk
 		case f.IsList() && f.Kind() == protoreflect.StringKind:
 			for i := range v.List().Len() {
 				v.List().Set(i, protoreflect.ValueOfString("x"))

@@ -25,7 +25,7 @@ func SuitsTemplate(a Action) bool {
 		return false
 	}
 	return s.GetBoot().GetProgram() != nil && s.GetBoot().GetCmdline() == "" &&
-		len(s.AttachedShares())+len(s.Devices) == 0 && s.Machine != blixardv1.Machine_MACHINE_Q35
+		len(s.Shares)+len(s.Devices) == 0 && s.Machine != blixardv1.Machine_MACHINE_Q35
 }
 
 // TemplateKey has everything that the memory of a template depends on.

@@ -196,7 +196,7 @@ func containerSpec(c *blixardv1.ContainerImage) *blixardv1.VMSpec {
 
 // createContainerCmd creates a VM from a container image, in the default network.
 func createContainerCmd(name string, c *blixardv1.ContainerImage) *logv1.Command {
-	return createCmd(name, edited(containerSpec(c), fields{"Networks": nil}))
+	return createCmd(name, edited(containerSpec(c), fields{"Interfaces": nil}))
 }
 
 func referenceSpec(reference string) *blixardv1.VMSpec {

@@ -201,8 +201,11 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = tx.index
-	if r := vm.Spec.RestartPolicy; (r != old.Spec.RestartPolicy || vm.Spec.MaxRestarts != old.Spec.MaxRestarts) && (r == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
-		r == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED) {
+
+	policy := vm.Spec.RestartPolicy
+	isNewPolicy := policy != old.Spec.RestartPolicy || vm.Spec.MaxRestarts != old.Spec.MaxRestarts
+	restartsFailure := policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED
+	if isNewPolicy && (policy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS || restartsFailure) {
 		vm.FinishedRun = 0
 	}
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {

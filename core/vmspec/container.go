@@ -324,7 +324,7 @@ func VolumePaths(c *logv1.ContainerConfig, others ...string) (paths []string) {
 // user take precedence. A VM with a volume is never replaced.
 func AddImageMount(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) bool {
 	if slices.ContainsFunc(spec.Volumes, func(o *blixardv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
-		slices.ContainsFunc(spec.AttachedShares(), func(o *blixardv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
+		slices.ContainsFunc(spec.Shares, func(o *blixardv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
 		slices.Contains(spec.GetBoot().GetProgram().GetFilePaths(), m.MountPoint) ||
 		bootspec.HasTmpfs(spec.GetBoot().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
 		return false

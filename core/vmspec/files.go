@@ -34,7 +34,7 @@ func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
 	for _, v := range s.Volumes {
 		seen[v.GetMountPoint()] = v.GetReadOnly()
 	}
-	for _, sh := range s.AttachedShares() {
+	for _, sh := range s.Shares {
 		seen[sh.GetMountPoint()] = true
 	}
 	for i, path := range paths {

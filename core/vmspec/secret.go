@@ -85,7 +85,7 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 	for _, v := range s.Volumes {
 		points = append(points, v.GetMountPoint())
 	}
-	for _, share := range slices.Concat(s.AttachedShares(), s.NixosShares()) {
+	for _, share := range s.Shares {
 		points = append(points, share.GetMountPoint())
 	}
 	if i := slices.IndexFunc(points, func(p string) bool { return isWithin(p, bootspec.SecretsDir) }); i >= 0 && hasFiles {

@@ -102,9 +102,7 @@ func Pins(p *logv1.Pins) *blixardv1.Pins {
 // PinsRecord converts the pins in a request.
 func PinsRecord(p *blixardv1.Pins) *logv1.Pins {
 	out := &logv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules()}
-	if l := p.GetLock(); l != nil {
-		out.Lock = &blixardv1.ImageRef{Digest: l.Digest, SizeBytes: l.SizeBytes}
-	}
+	out.Lock = p.GetLock()
 	return out
 }
 

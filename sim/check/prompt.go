@@ -89,7 +89,7 @@ func isStranded(n *newest.State, vm *logv1.VM) bool {
 		return false
 	}
 	host, spec := n.Nodes[vm.Placement.NodeId], vm.Spec
-	hasData := spec.GetBoot() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.AttachedShares()) > 0
+	hasData := spec.GetBoot() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.Shares) > 0
 	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
 		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0
 }

@@ -158,7 +158,8 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 		missed := ""
 		for _, other := range world.SortedValues(n.VMs) {
 			p := other.Placement
-			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.NetworkInterfaces(), func(i *blixardv1.Interface) bool { return i.GetNetwork() == a.Network }) {
+			isOnSame := func(i *blixardv1.Interface) bool { return i.GetNetwork() == a.Network }
+			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.Interfaces, isOnSame) {
 				continue
 			}
 			hosts = append(hosts, p.NodeId)

@@ -144,7 +144,8 @@ func HasStandIn(n *newest.State, vm *logv1.VM) bool {
 
 func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
 	s := vm.Spec
-	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && len(s.NetworkInterfaces()) > 0 && len(s.Volumes)+len(s.AttachedShares()) == 0 && vm.StandInFor == "" {
+	canHaveStandIn := len(s.NetworkInterfaces()) > 0 && len(s.Volumes)+len(s.AttachedShares()) == 0 && vm.StandInFor == ""
+	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && canHaveStandIn {
 		ck.FailRun(KeepsLastReplica, "index %d: %s leaves %s, and no other replica of %s is healthy", ck.Newest.Index, vm.Name, vm.Placement.Node, s.Service)
 	}
 }
@@ -178,7 +179,8 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 		grace = a.Assignment.PowerOrder.GetStopGraceMs()
 	}
 	wasUp := s.wasUp && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
-	if s.index == 0 || !wasUp || spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
+	hasClients := spec.GetService() != "" && len(spec.NetworkInterfaces()) > 0
+	if s.index == 0 || !wasUp || !hasClients || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
 		return
 	}
 	ck.checks["services"]++

@@ -29,7 +29,7 @@ func (ck *templateChecker) subscribe(w *env) {
 		if has, needs := describeMachine(e.Template.Origin), describeMachine(a); has != needs {
 			w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
 		}
-		if s := a.Spec; s.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || len(s.AttachedShares())+len(s.Devices) > 0 || s.GetBoot().GetProgram() == nil {
+		if s := a.Spec; s.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || len(s.Shares)+len(s.Devices) > 0 || s.GetBoot().GetProgram() == nil {
 			w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
 		}
 	})

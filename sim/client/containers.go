@@ -103,7 +103,9 @@ func (c *client) drawContainer(tag string) *blixardv1.VMSpec {
 
 func drawCommandCheck(r *rand.Rand) *blixardv1.Health {
 	h := vmspec.CommandCheck("/check")
-	h.Interval, h.Timeout, h.UnhealthyThreshold = blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))), blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 2000))), uint32(r.IntN(3))
+	h.Interval = blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000)))
+	h.Timeout = blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 2000)))
+	h.UnhealthyThreshold = uint32(r.IntN(3))
 	h.StartPeriod, h.StartInterval = blixardv1.Milliseconds(chance.Pick[uint32](r, 0, 4000)), blixardv1.Milliseconds(chance.Pick[uint32](r, 0, 1000))
 	return h
 }

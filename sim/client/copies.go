@@ -123,7 +123,8 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 	r := c.choice
 	image := &blixardv1.BootImage{Kernel: File(FileName(0))}
 	s := &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Boot{Boot: image}, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, MemoryBytes: 256 * blixardv1.MiB, StopGrace: blixardv1.Milliseconds(2000), Copies: c.drawCopies(),
+		Source: &blixardv1.VMSpec_Boot{Boot: image}, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		MemoryBytes: 256 * blixardv1.MiB, StopGrace: blixardv1.Milliseconds(2000), Copies: c.drawCopies(),
 	}
 	if r.IntN(4) == 0 {
 		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
@@ -153,7 +154,8 @@ func drawCopiedNix(r *rand.Rand, s *blixardv1.VMSpec, isFlake bool) {
 	config := &blixardv1.MicrovmConfig{Hypervisor: s.Hypervisor, Vcpus: 1, MemoryBytes: s.MemoryBytes}
 	for _, image := range []string{"a.img", "b.img"}[:1+r.IntN(2)] {
 		nixos.Disks = append(nixos.Disks, &blixardv1.NixosDisk{Path: image, SizeBytes: 64 * blixardv1.MiB})
-		config.Volumes, config.DiskBytes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 64 * blixardv1.MiB}), (config.DiskMiB()+64)*blixardv1.MiB
+		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 64 * blixardv1.MiB})
+		config.DiskBytes += 64 * blixardv1.MiB
 	}
 	if s.Source = (&blixardv1.VMSpec_Nixos{Nixos: nixos}); isFlake {
 		s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}

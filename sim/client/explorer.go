@@ -435,7 +435,7 @@ func (d fieldDrawer) drawContainerSpec(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if d.IntN(2) == 0 {
 		c.Files = []*blixardv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
-	for _, sh := range s.AttachedShares() {
+	for _, sh := range s.Shares {
 		sh.MountPoint, sh.User = "/shares/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
 	}
 	for i := range s.Volumes {

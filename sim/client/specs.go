@@ -130,8 +130,10 @@ func DrawSpec(r *rand.Rand, name string, lease uint32, mix *Workload) *blixardv1
 	}
 	if r.IntN(3) == 0 {
 		s.Health = &blixardv1.Health{
-			Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-			StartPeriod: blixardv1.Milliseconds(uint32(1 + r.IntN(5000))), Interval: blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))), Timeout: blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 1000))),
+			Probe:            &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
+			StartPeriod:      blixardv1.Milliseconds(uint32(1 + r.IntN(5000))),
+			Interval:         blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))),
+			Timeout:          blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 1000))),
 			HealthyThreshold: uint32(1 + r.IntN(2)), UnhealthyThreshold: uint32(1 + r.IntN(3)),
 		}
 	}
@@ -277,7 +279,7 @@ const LossUnset = "loss-left-open"
 // The choices derive from mark.
 func drawDisks(s *blixardv1.VMSpec, mark uint64) {
 	i := s.GetBoot()
-	if i == nil || len(s.Volumes)+len(s.AttachedShares()) > 0 || i.Program != nil {
+	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || i.Program != nil {
 		return
 	}
 	if mark>>24%3 == 0 {

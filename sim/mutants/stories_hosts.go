@@ -136,7 +136,8 @@ func probedVM() *blixardv1.VMSpec {
 	s := sim.ReplaceVM()
 	s.Health = &blixardv1.Health{
 		Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-		StartPeriod: blixardv1.Milliseconds(1), Interval: blixardv1.Milliseconds(1000), Timeout: blixardv1.Milliseconds(500), HealthyThreshold: 1, UnhealthyThreshold: 1,
+		StartPeriod: blixardv1.Milliseconds(1), Interval: blixardv1.Milliseconds(1000), Timeout: blixardv1.Milliseconds(500),
+		HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
 	return s
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -67,7 +66,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 	p := spec.GetBoot().GetProgram()
 	c := &container.Config{
 		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, KeepInput: p.KeepInput,
-		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs()) * time.Millisecond, AwaitSecrets: len(spec.Secrets) > 0,
+		StopSignal: p.StopSignal, StopGrace: spec.GetStopGrace().AsDuration(), AwaitSecrets: len(spec.Secrets) > 0,
 		WritableLayers: append([]uint64{p.WritableLayer}, p.KeptWritableLayers...),
 	}
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
@@ -81,7 +80,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly, NoCopy: v.NoCopy})
 		}
 	}
-	for _, s := range spec.AttachedShares() {
+	for _, s := range spec.Shares {
 		if s.MountPoint != "" {
 			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly, Content: s.User != ""})
 		}

@@ -221,7 +221,7 @@ func (v *vm) claimCopies(spec *blixardv1.VMSpec, r *record) error {
 			had = v.rec.Copies[d.Name]
 		}
 		r.Copies[d.Name] = digest
-		isComplete := storage.CheckSize(file, max(int64(d.SizeMiB())<<20, int64(d.Source.GetSizeBytes()))) == nil
+		isComplete := storage.CheckSize(file, max(int64(d.SizeBytes), int64(d.Source.GetSizeBytes()))) == nil
 		var err error
 		switch {
 		case !hostfs.Exists(file), had == digest && isComplete:

@@ -28,7 +28,7 @@ func (h *Host) runProbe(a vmm.Action) {
 		h.sendObservation(vmm.Observed{Done: []vmm.Done{h.agents.Inspect(h.ctx, a, h.paths.runOf(a.Instance.UID))}})
 		return
 	}
-	timeout := time.Duration(a.Health.TimeoutMs()) * time.Millisecond
+	timeout := a.Health.GetTimeout().AsDuration()
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
 	meter, start := newStallMeter(), time.Now()

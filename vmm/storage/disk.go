@@ -49,7 +49,7 @@ func CheckDisk(d *blixardv1.Disk) error {
 		return fmt.Errorf("disk %s has neither a source nor a size", d.Name)
 	case d.SizeMiB() > 1<<34:
 		return fmt.Errorf("disk %s: a size of %d MiB is out of range", d.Name, d.SizeMiB())
-	case d.SizeMiB() > 0 && d.SizeMiB()<<20 < d.Source.GetSizeBytes():
+	case d.SizeMiB() > 0 && d.SizeBytes < d.Source.GetSizeBytes():
 		return fmt.Errorf("disk %s: its source has %[3]d bytes, more than the size of %[2]d MiB", d.Name, d.SizeMiB(), d.Source.SizeBytes)
 	}
 	return nil
@@ -63,7 +63,7 @@ func CheckSpaceForImage(state string, image *blixardv1.BootImage) error {
 	}
 	need := -int64(bootspec.WritableLayerMiB(image)) << 20
 	for _, d := range image.Disks {
-		need += max(int64(d.SizeMiB())<<20, int64(d.Source.GetSizeBytes()))
+		need += max(int64(d.SizeBytes), int64(d.Source.GetSizeBytes()))
 	}
 	if err := CheckFreeSpace(state, need); err != nil {
 		return WrapDiskFull(err, ErrDiskFull)
@@ -108,7 +108,7 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *bl
 		}
 	}()
 	if st, err := os.Lstat(path); err == nil {
-		return growDisk(path, st, int64(d.SizeMiB())<<20)
+		return growDisk(path, st, int64(d.SizeBytes))
 	}
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -118,7 +118,7 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *bl
 		return err
 	}
 	defer f.Close()
-	size := int64(d.SizeMiB()) << 20
+	size := int64(d.SizeBytes)
 	if d.Source != nil {
 		size = max(size, int64(d.Source.SizeBytes))
 		if store != nil {

@@ -26,7 +26,7 @@ func (p *prediction) surelyFits(n *logv1.Node, spec *blixardv1.VMSpec, own *logv
 	if n.GetHost().GetFacts().GetDiskHangs() {
 		return false
 	}
-	isPlain := spec.GetProcess() != nil && len(spec.NetworkInterfaces())+len(spec.Volumes)+len(spec.Devices)+len(spec.AttachedShares()) == 0
+	isPlain := spec.GetProcess() != nil && len(spec.NetworkInterfaces())+len(spec.Volumes)+len(spec.Devices)+len(spec.Shares) == 0
 	return isPlain && !p.cannotFit(n, spec, own) && freeMiB(n) > 0 && n.Host.Facts.GetDiskShortage() == nil &&
 		fit.HasFeatures(n, &logv1.VM{Spec: &blixardv1.VMSpec{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}})
 }

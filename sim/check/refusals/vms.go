@@ -129,7 +129,7 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM, isBefor
 		p.must(text.ArtifactMissing, p.file(a.GetDigest()) == nil && !isBeforeUpload)
 	}
 	for _, d := range spec.GetBoot().GetDisks() {
-		p.must(text.DiskBelowImage, d.SizeMiB() != 0 && d.SizeMiB()<<20 < p.file(d.Source.GetDigest()).GetDiskBytes() && !isBeforeUpload)
+		p.must(text.DiskBelowImage, d.SizeMiB() != 0 && d.SizeBytes < p.file(d.Source.GetDigest()).GetDiskBytes() && !isBeforeUpload)
 	}
 	c, was := spec.GetImage(), old.GetWrittenSpec().GetImage()
 	if c == nil {

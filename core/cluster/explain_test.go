@@ -72,7 +72,7 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 		{fields{"Status.Failures": 3, "Status.ExitCode": 9, "Run": false}, ""},
 		{fields{"Run": true}, "the VM is in a crash loop: it has failed 3 times in a row, each time within a minute, " +
 			"so the delay before each restart grows to at most 5 minutes; the last time it ended with exit code 9; " +
-			"'blixard vm get web' shows the failure, and 'blixard vm logs web' its last output"},
+			"'blixard vm get web' shows the failure, and 'blixard logs web' its last output"},
 		{fields{"Status.Reason": diskFull, "Status.Message": "full"}, "the VM is paused: full"},
 		{fields{"Placement.Held": true}, "this host is drained, and the VM stays stopped there until 'blixard node restore ant'"},
 		{fields{"Placement.Leaving": true}, "the VM is leaving this host, which is being drained, and starts on another one"},

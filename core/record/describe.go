@@ -65,7 +65,7 @@ func DescribeCrashLoop(vm *logv1.VM) string {
 	}
 	return fmt.Sprintf("the VM is in a crash loop: it has failed %d times in a row, each time within a minute, "+
 		"so the delay before each restart grows to at most 5 minutes; the last time it ended %s; "+
-		"'blixard vm get %s' shows the failure, and 'blixard vm logs %s' its last output",
+		"'blixard vm get %s' shows the failure, and 'blixard logs %s' its last output",
 		st.GetFailures(), DescribeLastEnd(st), vm.Name, vm.Name)
 }
 

@@ -22,7 +22,7 @@ var (
 		"the cluster was restored, and its VMs may run on other machines than %[1]s",
 		"use 'blixard cluster confirm-off', which covers all machines of the old cluster")
 	UnnamedVolumeUnused = define("UnnamedVolumeUnused", "the update would leave the unnamed volume %[1]s at %[2]s unused",
-		"keep the volume with --volume %[1]s:%[2]s, also at another path, or continue without its files with --detach %[1]s")
+		"keep the volume with --volume %[1]s:%[2]s, also at another path, or continue without its files with --detach-volume %[1]s")
 	ContainerHasNoCommand = define("ContainerHasNoCommand", "the image %[1]s has no default command", "add the program and its arguments")
 	ContainerMissing      = define("ContainerMissing",
 		"the cluster does not have the image %[1]s",
@@ -280,7 +280,7 @@ var (
 	VolumeHostUnready = define("VolumeHostUnready", "%[1]s does not run VMs, or has not reported its resources yet", "'blixard node list' shows the hosts")
 	VolumeInUse       = define("VolumeInUse",
 		"%[1]s uses the volume %[2]s",
-		"delete the VM, or detach the volume ('blixard vm update VM --detach %[2]s') and restart the VM")
+		"delete the VM, or detach the volume ('blixard vm update VM --detach-volume %[2]s') and restart the VM")
 	VolumeLost   = define("VolumeLost", "the volume %[1]s is lost: %[2]s", "delete it, and create another one")
 	VolumeMoving = define("VolumeMoving",
 		"the volume %[1]s is moving to another host with its VM",

@@ -10,7 +10,7 @@ var (
 	SecretExists = define("SecretExists", "the secret %[1]s already exists", "add --replace to give it this value, or use another name")
 	SecretInUse  = define("SecretInUse",
 		"the secret %[1]s is used by %[2]s",
-		"delete these VMs, or change them as in 'blixard vm update %[3]s --secret none --restart'")
+		"delete these VMs, or change them as in 'blixard vm update %[3]s --secret none --now'")
 	SecretNotFound     = define("SecretNotFound", "there is no secret named %[1]q", "'blixard secret list' shows the secrets")
 	SecretTooLarge     = define("SecretTooLarge", "the value of the secret is larger than %[1]s KiB", "keep larger files in a volume")
 	SpecSecretNotFound = define("SpecSecretNotFound", "there is no secret named %[1]q", "create it with 'blixard secret create %[1]s FILE'")

@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.vm }} fails repeatedly"
-          description: "'blixard vm get {{ $labels.vm }}' shows how it ended, and 'blixard vm logs {{ $labels.vm }}' shows its last output."
+          description: "'blixard vm get {{ $labels.vm }}' shows how it ended, and 'blixard logs {{ $labels.vm }}' shows its last output."
       - alert: BlixardFull
         expr: max by (resource) (sum by (resource, instance) (blixard_host_allocated) / sum by (resource, instance) (blixard_host_capacity)) > 0.9
         for: 30m

@@ -103,9 +103,9 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	}
 	r, err := s.hosts.OpenLog(ctx, host, q)
 	if errors.Is(err, fs.ErrNotExist) {
-		what, follow := "no console log on %s yet: the VM has not been started there", "vm logs -f "
+		what, follow := "no console log on %s yet: the VM has not been started there", "logs -f "
 		if req.Build {
-			what, follow = "no build log on %s, because it was not built there; builds of other hosts are copied", "vm logs --build -f "
+			what, follow = "no build log on %s, because it was not built there; builds of other hosts are copied", "logs --build -f "
 		}
 		err = apierr.FailedPrecondition(
 			fmt.Sprintf("the VM %s has "+what, vm.Name, host.Name),
@@ -214,7 +214,7 @@ func checkHasLog(vm *logv1.VM, host *logv1.Node, build bool) error {
 		if vm.GetSpec().GetNixos() == nil && vm.GetSpec().GetFlake() == nil {
 			return apierr.FailedPrecondition(
 				fmt.Sprintf("nothing is built for the VM %s: it boots an image or runs a program", vm.Name),
-				"'blixard vm logs "+vm.Name+"' shows its console")
+				"'blixard logs "+vm.Name+"' shows its console")
 		}
 		what = "so nothing is built for it"
 	}

@@ -119,7 +119,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isObserved() || w.Restore != nil:
 		return false, nil
 	case w.hasFailedPermanently():
-		return w.failWait("failed and will not be restarted: "+st.Message, "blixard vm logs NAME")
+		return w.failWait("failed and will not be restarted: "+st.Message, "blixard logs NAME")
 	case w.inPhase(logv1.Phase_PHASE_STOPPED):
 		return st.Attempt > 0 && !w.restartsAlways(), nil
 	}
@@ -135,13 +135,13 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	case w.RestartMark.GetRevision() > w.SpecRevision && st.GetSpecGeneration() < w.SpecGeneration:
 		return false, nil // an earlier spec runs until the restarted one is built
 	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED:
-		return w.failWait("has not booted: "+st.Message, "blixard vm logs NAME")
+		return w.failWait("has not booted: "+st.Message, "blixard logs NAME")
 	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.failWait("has ended before it has booted: "+st.Message, "blixard vm logs NAME")
+		return w.failWait("has ended before it has booted: "+st.Message, "blixard logs NAME")
 	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
 		return true, nil
 	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= record.CrashLoops:
-		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard vm logs NAME")
+		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard logs NAME")
 	}
 	return false, nil
 }
@@ -152,7 +152,7 @@ func (w waitedVM) isRunning() (bool, *logv1.Error) {
 	}
 	started, err := w.hasStarted()
 	if started && !w.inPhase(logv1.Phase_PHASE_RUNNING) {
-		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm logs NAME")
+		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard logs NAME")
 	}
 	return started, err
 }
@@ -182,7 +182,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 }
 
 func (w waitedVM) isBuilt() (bool, *logv1.Error) {
-	const showLog = "'blixard vm logs --build NAME' shows the build log; the host retries; "
+	const showLog = "'blixard logs --build NAME' shows the build log; the host retries; "
 	switch st := w.Status; {
 	case w.Run && st.GetReason() == cluster.NoHostCan:
 		return w.failWait("was accepted, but no host can run it now: "+st.Message,

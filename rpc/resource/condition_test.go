@@ -77,7 +77,7 @@ func TestFulfils(t *testing.T) {
 		"build-error":                     {"BUILT": "continues with spec generation 2", "PREBUILT": "could not be built", "RUNNING": "true"},
 		"build-error restart-when-built":  {"STARTED": "vm rollback web"},
 		"build-error old-report":          {"BUILT": "false"},
-		"first-build-error":               {"BUILT": "could not be built", "STARTED": "vm logs --build web"},
+		"first-build-error":               {"BUILT": "could not be built", "STARTED": "logs --build web"},
 		"first-build-error process":       {"BUILT": "false", "STARTED": "false"},
 		"crashed":                         {"BUILT": "false", "STARTED": "false"},
 		"crashed never":                   {"STARTED": "will not be restarted", "STOPPED": "true"},

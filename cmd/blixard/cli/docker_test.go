@@ -70,11 +70,37 @@ func TestOnlyUnnamedVolumesAreDeletedWithoutQuestion(t *testing.T) {
 	c.want("volume ls -q", `\A(c-.*\n){2}named-c\n\z`)
 }
 
+func TestVMCreateAndUpdateCreateMountedVolumes(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.addImage()
+	const create = "vm create db --image postgres:17 --size 64m --network none "
+
+	c.want(create+"-v trial:/data --validate-only", "trial would be created", "db is valid")
+	c.want(create + "-v data:/data")
+	c.run(failure.ExitConflict, &trigger{}, create+"-v refused:/data")
+	c.want("vm update db -v logs:/logs")
+
+	c.want("volume ls -q", `\Adata\nlogs\n\z`)
+}
+
+func TestUpdateHasDockersLabelsAndPorts(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.addImage()
+	c.reportNetwork()
+	c.want("vm create db --image postgres:17 --size 64m -l kept=(x) -l a=(x) -l b=plain -p 18080:80 -p 81")
+
+	c.want("vm update db -l a=plain -l b=(y) -P --expose 80/tcp --expose 82")
+
+	c.want("inspect -f {{.Config.Labels}} db", `a:plain b:\(y\) kept:\(x\)`)
+	c.want("vm get db --spec", `18080:80`, `!6\d{4}:80`, `6\d{4}:81`, `6\d{4}:82`)
+}
+
 func TestRefusalsNameWhatWorks(t *testing.T) {
 	for line, want := range map[string]string{
 		"system prune -af":               "'blixard container prune'",
 		"run --restart on-failure:x bb":  `"x" is not a number`,
 		"run --restart always:2 bb":      "only on-failure",
+		"vm update web --restart":        "--now restarts the VM",
 		"run -m 536870912 bb":            "512m",
 		"volume create -o size=1g v":     "--size 1g",
 		"volume create --opt size=1g v":  "--size 1g",

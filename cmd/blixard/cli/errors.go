@@ -103,6 +103,11 @@ func usageError(args []string, command *kong.Node, err error) *failure.Failure {
 		}
 	}
 	f.Next = strings.Join(path, " ") + " --help"
+
+	isUpdate := command != nil && command.Name == "update"
+	if isUpdate && strings.HasPrefix(f.What, "--restart:") {
+		f.Next = "--restart sets the restart policy, and --now restarts the VM with the new spec"
+	}
 	return f
 }
 

@@ -18,8 +18,9 @@ type DailyCmd struct {
 	Attach  vm.AttachCmd    `cmd:"" docker:"" group:"Daily work:" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
 	Cp      vm.CopyCmd      `cmd:"" docker:"" group:"Daily work:" help:"Copy files to or from a VM."`
 	Ps      vm.PsCmd        `cmd:"" docker:"" group:"Daily work:" help:"List running VMs."`
-	Logs    vm.LogsCmd      `cmd:"" docker:"" group:"Daily work:" help:"Show the output of a VM."`
+	Logs    vm.LogsCmd      `cmd:"" docker:"" group:"Daily work:" help:"Show the output of a VM, or its build log."`
 	Top     vm.ProcessesCmd `cmd:"" docker:"" group:"Daily work:" help:"List the processes in a VM."`
+	Stats   vm.StatsCmd     `cmd:"" docker:"" group:"Daily work:" help:"Show live resource usage of VMs."`
 	Inspect vm.InspectCmd   `cmd:"" docker:"" group:"Daily work:" help:"Show VMs, images or volumes with Docker's fields."`
 	Port    vm.PortCmd      `cmd:"" docker:"" group:"Daily work:" help:"List the published ports of a VM."`
 	Stop    vm.StopCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`

@@ -37,10 +37,10 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 	defer leaderless.Close()
 	for _, servers := range []string{leaderless.Listener.Addr().String(), silent.Addr().String(), silent.Addr().String() + "," + closed.Addr().String()} {
 		for _, command := range []string{
-			"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "vm logs a", "vm logs -f a", "vm top", "vm list -w",
+			"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
 			"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
 		} {
-			if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || strings.Contains(command, "top"); stream && strings.Contains(leaderless.URL, servers) {
+			if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"; stream && strings.Contains(leaderless.URL, servers) {
 				continue // streams fail at once without a leader
 			}
 			for after := time.Millisecond; after < 500*time.Millisecond; after *= 20 {

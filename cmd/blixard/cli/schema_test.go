@@ -51,7 +51,7 @@ var printed = map[string]proto.Message{
 	"vm start": &blixardv1.VM{}, "vm stop": &blixardv1.VM{}, "vm restart": &blixardv1.VM{}, "vm pause": &blixardv1.VM{}, "vm resume": &blixardv1.VM{},
 	"vm delete": &blixardv1.VM{}, "vm update": &blixardv1.VM{}, "vm rollback": &blixardv1.VM{}, "vm build": &blixardv1.VM{}, "vm migrate": &blixardv1.VM{},
 	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &blixardv1.VMBackup{}, "vm restore": &blixardv1.VM{},
-	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &blixardv1.ListVMStatsResponse{}, "node top": &blixardv1.ListVMStatsResponse{},
+	"vm history": &blixardv1.ListVMGenerationsResponse{}, "stats": &blixardv1.ListVMStatsResponse{}, "node stats": &blixardv1.ListVMStatsResponse{},
 	"run": &blixardv1.VM{}, "vm run": &blixardv1.VM{}, "stop": &blixardv1.VM{}, "start": &blixardv1.VM{}, "rm": &blixardv1.VM{}, "ps": &blixardv1.ListVMsResponse{},
 	"create": &blixardv1.VM{}, "restart": &blixardv1.VM{}, "kill": &blixardv1.VM{}, "pause": &blixardv1.VM{}, "unpause": &blixardv1.VM{}, "port": &blixardv1.VM{},
 	"images": &blixardv1.ListImagesResponse{}, "pull": &blixardv1.Image{}, "tag": &blixardv1.Image{}, "rmi": &blixardv1.Image{}, "volume prune": &blixardv1.Volume{},
@@ -162,7 +162,7 @@ func TestOutputSchemaIsCurrent(t *testing.T) {
 	if b, err := output.Marshal("json", filled); err != nil || !strings.Contains(string(b), `"disk_read_bytes": null`) {
 		t.Errorf("%v: %s", err, b)
 	} else {
-		checkOutput(t, []string{"vm", "top"}, string(b))
+		checkOutput(t, []string{"stats"}, string(b))
 	}
 	if b, _ := output.Marshal("json", &blixardv1.ListVMsResponse{}); !strings.Contains(string(b), `"vms": []`) {
 		t.Errorf("an empty list of VMs is %s", b)

@@ -84,7 +84,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		first.AwaitOutput(status, "cluster", "status")
 	}
 	host.AwaitOutput("This host has a lease", "cluster", "status")
-	if out := host.Must("vm", "logs", "web"); strings.Count(out, "started") != 1 {
+	if out := host.Must("logs", "web"); strings.Count(out, "started") != 1 {
 		t.Errorf("the VM did not keep running:\n%s", out)
 	}
 	first.AwaitOutput("does not allow process VMs", "vm", "explain", "web")
@@ -290,7 +290,7 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	}
 	c.Authorize()
 	c.AwaitOutput(string(own.PEM()), "cluster", "ca")
-	c.AwaitOutput("tick 1", "vm", "logs", "web")
+	c.AwaitOutput("tick 1", "logs", "web")
 }
 
 // writeOwnCA returns a CA that was created at a time, and its file for --ca.

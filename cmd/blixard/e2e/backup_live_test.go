@@ -185,7 +185,7 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 		c.expectOutput(`with 1 disk\.`, "vm", "backup", "web", file)
 		c.Must("vm", "stop", "web")
 		c.Must("--timeout", "120s", "vm", "restore", file, "--name", state)
-		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "vm", "logs", state)
+		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 20<<30, "uid="+vm.GetUid()+" attempt=1"), "logs", state)
 	}
 }
 

@@ -37,9 +37,9 @@ func TestBadInputIsRejected(t *testing.T) {
 		{[]string{"vm", "create"}, []string{"name"}},
 		{[]string{"vm", "create", "web"}, []string{"--kernel"}},
 		{[]string{"vm", "create", "web", "--bogus"}, []string{"--bogus"}},
-		{with("web", "--vcpus", "-1"), nil},
-		{with("web", "--vcpus", "99999999999999"), nil},
-		{with("web", "--vcpus", "257"), []string{"vcpus"}},
+		{with("web", "--cpus", "-1"), nil},
+		{with("web", "--cpus", "99999999999999"), nil},
+		{with("web", "--cpus", "257"), []string{"--cpus 257"}},
 		{with("web", "--memory", "18446744073709551615"), []string{"memory"}},
 		{with("web", "--memory", "3"), []string{"memory"}},
 		{with("web", "--restart", "sometimes"), []string{"always, on-failure or never"}},
@@ -60,7 +60,7 @@ func TestBadInputIsRejected(t *testing.T) {
 	c.Fails(failure.ExitNotFound, []string{"vmlinuz-none"}, "vm", "create", "web", "--kernel", "vmlinuz-none")
 	c.Fails(failure.ExitNotFound, nil, "vm", "create", "web", "--kernel", "sha256:"+strings.Repeat("0", 64))
 	c.Fails(failure.ExitNotFound, []string{"nobody"}, "vm", "delete", "nobody")
-	c.Fails(failure.ExitNotFound, nil, "vm", "logs", "nobody")
+	c.Fails(failure.ExitError, []string{`no VM named "nobody"`}, "logs", "nobody")
 	c.Fails(failure.ExitNotFound, nil, "node", "get", "nobody")
 	if out := c.Must("vm", "list", "-o", "name"); out != "" {
 		t.Errorf("these were made: %s", out)

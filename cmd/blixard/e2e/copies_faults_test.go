@@ -146,7 +146,7 @@ func startMachines(t *testing.T, settings *logv1.Settings, images ...string) *da
 func startDatabase(t *testing.T, random *rand.Rand) *database {
 	d := startMachines(t, &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, "postgres:17")
 	d.random = random
-	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-grace", "2m",
+	d.Must("run", "-d", "--name", "db", "--copies", "2", "-v", "pgdata:"+postgresData, "-p", "5432:5432", "-m", "256m", "--stop-timeout", "2m",
 		"-e", "POSTGRES_PASSWORD=example", "-e", "POSTGRES_INITDB_ARGS=--data-checksums", "-e", "POSTGRES_HOST_AUTH_METHOD=trust",
 		"postgres:17", "-c", "checkpoint_timeout=30s", "-c", "shared_buffers=16MB")
 	d.query("create table if not exists records (id bigint primary key, body text unique); create table if not exists ballast (body text)")

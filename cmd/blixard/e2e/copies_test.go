@@ -133,7 +133,7 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 	c.Must("image", "push", image, "filled")
 	c.Must(pushGuest(c)("roamer", "--disk", "name=data,source=filled", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	c.Must("--timeout", "180s", "vm", "update", "roamer", "--copies", "2", "--restart")
+	c.Must("--timeout", "180s", "vm", "update", "roamer", "--copies", "2", "--now")
 	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
 	r.awaitCounting(writer.Name)
 	if old, _ := filepath.Glob(filepath.Join(writer.DataDir, "host", "vms", "*", "disks", "*")); len(old) > 0 {
@@ -208,7 +208,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 	mirror := r.awaitCopy()
 	c.Must("volume", "grow", "data", "--size", "48")
 	c.Must("--timeout", "120s", "vm", "start", "roamer")
-	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+r.vm.GetUid()+" attempt=1"), "vm", "logs", "roamer")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+r.vm.GetUid()+" attempt=1"), "logs", "roamer")
 	writer := c.HostOf("roamer")
 	r.awaitCounting(writer.Name)
 	r.awaitCopy()
@@ -224,11 +224,11 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	writer, mirror, release := c.HostOf("roamer"), r.awaitCopy(), filepath.Join(c.dir, "release")
 	program := fmt.Sprintf("trap 'echo stopping; until test -e %s; do sleep 0.1; done; exit' TERM; echo up; while :; do sleep 0.1; done", release)
 	c.Must("node", "label", mirror.Name, "slow=yes")
-	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-grace", "5m", "--process", "--", "/bin/sh", "-c", program)
-	c.AwaitOutput("up", "vm", "logs", "slow")
+	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-timeout", "5m", "--process", "--", "/bin/sh", "-c", program)
+	c.AwaitOutput("up", "logs", "slow")
 	shutdown := c.Command(t.Context(), append([]string{"shutdown"}, mirror.Node.Command().Args[2:]...)...)
 	mirror.must(shutdown.Start())
-	c.AwaitOutput("stopping", "vm", "logs", "slow")
+	c.AwaitOutput("stopping", "logs", "slow")
 	before := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))
 	r.awaitCounting(writer.Name)
 	r.awaitCounting(writer.Name)
@@ -291,8 +291,8 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	c.AwaitReady()
 	c.Must("--timeout", "120s", "vm", "clone", "moment", "twin")
 	c.Await("twin", 120*time.Second, "the clone has two copies", func(v *logv1.VM, _ string) bool { return len(v.GetCopyNodes()) == 1 })
-	c.AwaitOutput("disk data has counted to", "vm", "logs", "twin")
-	if logs := c.Must("vm", "logs", "twin"); strings.Contains(logs, "has counted to 0") {
+	c.AwaitOutput("disk data has counted to", "logs", "twin")
+	if logs := c.Must("logs", "twin"); strings.Contains(logs, "has counted to 0") {
 		t.Errorf("the clone has an empty disk: %v", logs)
 	}
 	c.Must("-y", "snapshot", "delete", "moment")
@@ -316,7 +316,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 		r.awaitCopy()
 	}
 	c.Must("--timeout", "120s", "vm", "restart", "roamer")
-	c.AwaitOutput(fmt.Sprintf("disk data of %d holds", 48<<20), "vm", "logs", "roamer")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds", 48<<20), "logs", "roamer")
 	r.awaitCounting(third.Name)
 	r.checkNoLostWrites()
 	r.checkClosedAndEqual(third, r.awaitCopy())

@@ -51,7 +51,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	}
 	good, bad := flake("booted"), flake("emergency")
 	c.Must("deploy", "-y", good)
-	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", "-y", bad)
+	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --now'"}, "deploy", "-y", bad)
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
 	c.mustPrint([]string{"ago BootFailed - db", "ago Up - web"}, "ps")
 	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")
@@ -66,7 +66,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 
 	c.Fails(failure.ExitError, []string{"The deploy has stopped at db", "--skip db"}, "deploy", "-y", bad)
 	c.expectStarts("db 2/2, web 3/1", "db", "web")
-	c.Must("vm", "rollback", "db", "--to", "1", "--restart")
+	c.Must("vm", "rollback", "db", "--to", "1", "--now")
 	c.Must("deploy", "-y", good)
 
 	// A new VM is checked before any other restarts, whatever its name.
@@ -85,11 +85,11 @@ func TestDeployRemembersFailure(t *testing.T) {
 	good, degraded := flake("booted"), flake("degraded")
 	c.Must("deploy", "-y", good)
 	for _, bad := range []string{degraded, degraded, flake("emergency")} {
-		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --restart"}, "deploy", "-y", bad)
+		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --now"}, "deploy", "-y", bad)
 	}
-	c.Must("vm", "rollback", "db1", "--to", "1", "--restart")
+	c.Must("vm", "rollback", "db1", "--to", "1", "--now")
 	c.mustPrint([]string{"db1 unchanged db2 unchanged Nothing to change."}, "deploy", "-y", good)
-	c.Fails(failure.ExitConflict, []string{"has not booted"}, "vm", "rollback", "db1", "--restart")
+	c.Fails(failure.ExitConflict, []string{"has not booted"}, "vm", "rollback", "db1", "--now")
 }
 
 func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {

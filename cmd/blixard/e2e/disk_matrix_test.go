@@ -73,11 +73,11 @@ var calmRows = []row{
 	{"vm pause, vm resume", "==========", (*matrix).pauseAndResume, true},
 	{"vm resize", "==========", func(m *matrix) {
 		for _, vm := range m.imageVMs() {
-			m.Must("vm", "resize", vm, "--memory", "224", "--restart")
+			m.Must("vm", "resize", vm, "--memory", "224", "--now")
 		}
 	}, true},
 	{"vm update, vm rollback", "==========", (*matrix).updateAndRollBack, false},
-	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--restart") }, true},
+	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--now") }, true},
 	{"vm migrate", "==========", func(m *matrix) { m.migrateAll() }, true},
 	{"vm migrate --offline", "==========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
 	{"node drain, node restore, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
@@ -140,11 +140,11 @@ var harmless = map[string]string{
 	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"network allow": "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
-	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node top": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
+	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
 	"volume verify": "reads", "volume repair": "is refused unless copies differ, and saves what it overwrites",
 	"deploy": "is vm create, update, restart and delete", "vm diff": "reads", "vm key": "has no disks",
-	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm logs": "reads", "vm console": "is the guest's console",
-	"vm top": "reads", "vm exec": "is what the guest does", "vm copy": "is what the guest does", "vm explain": "reads", "vm render": "writes a flake",
+	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm console": "is the guest's console",
+	"stats": "reads", "vm exec": "is what the guest does", "vm copy": "is what the guest does", "vm explain": "reads", "vm render": "writes a flake",
 	"vm run": "is vm create", "vm attach": "is what the guest does", "run": "is vm run", "attach": "is vm attach", "exec": "is vm exec", "cp": "is vm copy",
 	"ps": "reads", "top": "reads", "logs": "reads", "stop": "is vm stop", "start": "is vm start", "rm": "is vm delete",
 	"create": "is vm create", "restart": "is vm restart", "kill": "is vm stop", "pause": "is vm pause", "unpause": "is vm resume",
@@ -303,7 +303,7 @@ func newMatrix(t *testing.T) *matrix {
 	m.Must("--timeout", "180s", "vm", "create", "flake", "--memory", "64", "--flake", m.writeFlake("one", "boots=no", "marks=yes"))
 	m.Must("vm", "create", "program", "--memory", "64", "--process", "--", "/bin/sh", "-c", markProgram)
 	m.recordMarks(t)
-	m.Must("vm", "update", "reader", "--volume", "archive:ro", "--restart")
+	m.Must("vm", "update", "reader", "--volume", "archive:ro", "--now")
 	m.runOnAll("vm", "restart")
 	m.recordMarks(t)
 	m.Must("snapshot", "create", "image", "kept")
@@ -465,7 +465,7 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 		if v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 			continue
 		}
-		said := m.Run("vm", "logs", vm).out
+		said := m.Run("logs", vm).out
 		up := regexp.MustCompile(fmt.Sprintf(`up name=\S+ uid=%s attempt=%d\r?\n`, v.GetUid(), v.GetStatus().GetAttempt())).FindAllStringIndex(said, -1)
 		if len(up) == 0 {
 			continue
@@ -485,19 +485,19 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 // VM gets the disk back.
 func (m *matrix) updateAndRollBack() {
 	for _, vm := range m.existingVMs() {
-		m.Must("--timeout", "120s", "vm", "update", vm, "--priority", "1", "--restart")
+		m.Must("--timeout", "120s", "vm", "update", vm, "--priority", "1", "--now")
 	}
 	cmdline := "blixard.tick=1s blixard.note=own,seeded,added"
-	m.Must("--timeout", "120s", "vm", "update", "image", "--disk", "name=added,size=8", "--cmdline", cmdline, "--restart")
+	m.Must("--timeout", "120s", "vm", "update", "image", "--disk", "name=added,size=8", "--cmdline", cmdline, "--now")
 	before, err := m.marksOn("image", "added")
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	added, _ := m.VM("image")
 	for _, vm := range m.existingVMs() {
-		m.Must("--timeout", "120s", "vm", "rollback", vm, "--restart")
+		m.Must("--timeout", "120s", "vm", "rollback", vm, "--now")
 	}
-	m.Must("--timeout", "120s", "vm", "rollback", "image", "--to", fmt.Sprint(added.GetSpecGeneration()), "--restart")
+	m.Must("--timeout", "120s", "vm", "rollback", "image", "--to", fmt.Sprint(added.GetSpecGeneration()), "--now")
 	if after, err := m.marksOn("image", "added"); err != nil || len(after) <= len(before) || !slices.Equal(after[:len(before)], before) {
 		m.recordFault("the disk that an update had added is back, and had %v, and has %v: %v", before, after, err)
 	}
@@ -608,7 +608,7 @@ func (m *matrix) backUp() {
 	for _, vm := range m.imageVMs() {
 		file := filepath.Join(m.t.(*testing.T).TempDir(), vm)
 		if vm == "data" { // the VM writes to the detached volume until it restarts
-			m.Must("vm", "update", vm, "--detach", "packed")
+			m.Must("vm", "update", vm, "--detach-volume", "packed")
 		}
 		m.Must("--timeout", "120s", "vm", "backup", "--pause", vm, file)
 		m.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")

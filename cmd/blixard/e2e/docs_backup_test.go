@@ -20,7 +20,7 @@ func createCounter(name string) []string {
 func (p *page) loseCluster() (n4 *docMachine) {
 	n1 := p.startCluster(3)
 	n1.createOn("n2", createCounter("db")...)
-	n1.AwaitOutput("start 1", "vm", "logs", "db")
+	n1.AwaitOutput("start 1", "logs", "db")
 	n1.Must("cluster", "backup", "last.backup")
 	for _, m := range p.machines {
 		m.PowerOff()
@@ -65,7 +65,7 @@ var _ = documented("backup.md", "When the VMs start", func(p *page) {
 	p.at = "n4"
 	p.Run("confirm-off", "n1", "n3")
 	n4.AwaitRunning("db", "n2")
-	n4.AwaitOutput("start 2", "vm", "logs", "db")
+	n4.AwaitOutput("start 2", "logs", "db")
 })
 
 // awaitReport waits until 'cluster confirm-off' lists the hosts as responding.

@@ -67,7 +67,7 @@ var _ = documented("upgrade.md", "Upgrade Blixard", func(p *page) {
 		}
 		return nil
 	})
-	if out := n1.Must("vm", "logs", "db"); strings.Contains(out, "start 2") {
+	if out := n1.Must("logs", "db"); strings.Contains(out, "start 2") {
 		p.Errorf("the upgrade has restarted a VM:\n%s", out)
 	}
 })
@@ -126,7 +126,7 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	p.Run("confirm-off")
 	for _, host := range []string{"n1", "n2"} {
 		n1.AwaitRunning("on-"+host, host)
-		n1.AwaitOutput("start 2", "vm", "logs", "on-"+host)
+		n1.AwaitOutput("start 2", "logs", "on-"+host)
 	}
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
 	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")

@@ -162,7 +162,7 @@ func runSocat(socket string) {
 func (c *nixCluster) awaitBoots(vm, name string, n int) {
 	c.t.Helper()
 	c.Eventually(120*time.Second, fmt.Sprintf("start %d of %s", n, name), func() error {
-		if r := c.Run("vm", "logs", vm); strings.Count(r.out, "blixard-guest: up name="+name+" ") < n {
+		if r := c.Run("logs", vm); strings.Count(r.out, "blixard-guest: up name="+name+" ") < n {
 			return fmt.Errorf("it says %s", tailOf(r.String(), 500))
 		}
 		return nil
@@ -197,18 +197,18 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	c.awaitBoots("web", "web-one", 1)
 	// A guest that booted without a timer is reset, and ignores the power button until then.
 	c.Eventually(90*time.Second, "its clock goes", func() error {
-		if said := c.Must("vm", "logs", "web"); !strings.Contains(said, "tick 1 name=web-one") {
+		if said := c.Must("logs", "web"); !strings.Contains(said, "tick 1 name=web-one") {
 			return errors.New("no tick is on its console")
 		}
 		return nil
 	})
-	console := c.Must("vm", "logs", "web")
+	console := c.Must("logs", "web")
 	for _, line := range []string{"tap-up as " + fmt.Sprint(os.Getuid()) + ", without a notify socket\n", "runner version one, stdin pipe\n"} {
 		if !strings.Contains(console, line) {
 			t.Errorf("%q is not on the console\n%s", line, console)
 		}
 	}
-	if said := c.Must("vm", "logs", "--build", "web"); !strings.Contains(said, "building version one") {
+	if said := c.Must("logs", "--build", "web"); !strings.Contains(said, "building version one") {
 		t.Errorf("the build's log: %s", said)
 	} else {
 		t.Log(said)
@@ -223,7 +223,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 	// The VM stops by its power button, and starts again without Nix.
 	c.Must("vm", "stop", "web")
-	if console := c.Must("vm", "logs", "web"); !strings.Contains(console, "power button, shutting down") {
+	if console := c.Must("logs", "web"); !strings.Contains(console, "power button, shutting down") {
 		t.Errorf("it was not asked to power off\n%s", console)
 	}
 	vm, _ := c.VM("web")
@@ -253,7 +253,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 	// A rollback needs no build.
 	c.collectGarbage()
-	c.Must("--timeout", "180s", "vm", "rollback", "web", "--restart")
+	c.Must("--timeout", "180s", "vm", "rollback", "web", "--now")
 	c.Await("web", 120*time.Second, "runs the first again", runsGeneration(3))
 	c.awaitBoots("web", "web-one", 3)
 	if got := c.runnerPath("web"); got != one {
@@ -291,7 +291,7 @@ func TestKilledBuildLeavesNoProcess(t *testing.T) {
 	n := c.Node(1)
 	gate := filepath.Join(c.dir, "gate")
 	c.Must("vm", "create", "web", "--no-wait", "--memory", "64", "--flake", c.writeFlake("one", append(sleepingLines, "gate="+gate)...))
-	log := func() string { return c.Run("vm", "logs", "--build", "web").out }
+	log := func() string { return c.Run("logs", "--build", "web").out }
 	c.Eventually(60*time.Second, "the build is under way", func() error {
 		if said := log(); !strings.Contains(said, "building version one") {
 			return fmt.Errorf("it says %s", said)
@@ -512,7 +512,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	if fileExists(c.pathOnHost(third, one)) {
 		t.Fatal("the third has it too")
 	}
-	if said := c.Must("--server", third.Address, "vm", "logs", "--build", "web"); !strings.Contains(said, "building version one") {
+	if said := c.Must("--server", third.Address, "logs", "--build", "web"); !strings.Contains(said, "building version one") {
 		t.Errorf("the build's log, asked of another node: %s", said)
 	}
 	// The VM's host is lost and the prebuild host is cordoned, so the third host copies the build from
@@ -588,7 +588,7 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	if left := serving(); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
-	if console := c.Must("vm", "logs", "web"); !strings.Contains(console, "power button, shutting down") {
+	if console := c.Must("logs", "web"); !strings.Contains(console, "power button, shutting down") {
 		t.Errorf("it was not asked to power off\n%s", console)
 	}
 }

@@ -33,30 +33,30 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 				CPUTime     string `json:"cpu_time"`
 			}
 		}
-		text := c.Must("--server", n.Address, "vm", "top", "-o", "json")
+		text := c.Must("--server", n.Address, "stats", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &out); err != nil || len(out.Vms) != 2 || out.Vms[0].Name != "busy" || out.Vms[1].Name != "idle" ||
 			out.Vms[0].Node != c.HostOf("busy").Name || out.Vms[1].MemoryBytes < 10_000 || out.Vms[0].CPUTime == "" {
 			t.Errorf("%s says %v:\n%s", n.Name, err, text)
 		}
 	}
 	c.Eventually(30*time.Second, "the busy one is first, and busy", func() error {
-		lines := strings.Split(c.Must("vm", "top", "--sort", "cpu", "--interval", "1s"), "\n")
+		lines := strings.Split(c.Must("stats", "--sort", "cpu", "--interval", "1s"), "\n")
 		fields := strings.Fields(lines[1])
 		if len(fields) < 3 || fields[0] != "busy" || len(fields[2]) < 4 || !strings.Contains(lines[2], "idle") || !strings.Contains(lines[2], " 0.0%") {
 			return failure.Usagef("%s", strings.Join(lines, "\n"))
 		}
 		return nil
 	})
-	if out := c.Must("vm", "top", "idle", "-o", "name"); out != "idle\n" {
+	if out := c.Must("stats", "idle", "-o", "name"); out != "idle\n" {
 		t.Errorf("one alone: %q", out)
 	}
-	c.Fails(failure.ExitNotFound, []string{`no VM named "none"`}, "vm", "top", "none")
-	c.Fails(failure.ExitUsage, []string{"--interval 1ms is out of range"}, "vm", "top", "--interval", "1ms")
+	c.Fails(failure.ExitError, []string{`no VM named "none"`}, "stats", "none")
+	c.Fails(failure.ExitError, []string{"--interval 1ms is out of range"}, "stats", "--interval", "1ms")
 	// The output names a host that does not respond.
 	other := c.HostOf("busy")
 	asked := c.Named(map[string]string{"n1": "n2", "n2": "n1"}[other.Name])
 	other.Signal(syscall.SIGSTOP)
-	out := c.Must("--server", asked.Address, "vm", "top", "--once", "--interval", "100ms")
+	out := c.Must("--server", asked.Address, "stats", "--no-stream", "--interval", "100ms")
 	other.Signal(syscall.SIGCONT)
 	if !strings.Contains(out, other.Name+" did not answer") || strings.Contains(out, "busy") {
 		t.Errorf("one host is stopped:\n%s", out)
@@ -153,7 +153,7 @@ func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 		}
 	}
 	c.Eventually(20*time.Second, "the console shows what was typed", func() error {
-		out := c.Must("vm", "logs", "web")
+		out := c.Must("logs", "web")
 		if !strings.Contains(out, "one-types") || !strings.Contains(out, "two-types") {
 			return failure.Usagef("%s", out)
 		}
@@ -167,7 +167,7 @@ func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 	if vm.GetStatus().GetAttempt() != 1 || vm.GetStatus().GetHealth() != logv1.HealthState_HEALTH_STATE_HEALTHY {
 		t.Errorf("it was disturbed: %v", vm.GetStatus())
 	}
-	if out := c.Must("vm", "top", "--once", "--interval", "200ms", "-o", "wide"); !strings.Contains(out, "web") {
+	if out := c.Must("stats", "--no-stream", "--interval", "200ms", "-o", "wide"); !strings.Contains(out, "web") {
 		t.Errorf("top:\n%s", out)
 	}
 }

@@ -30,7 +30,7 @@ func pushGuest(c *Cluster) (create func(name string, more ...string) []string) {
 func (c *Cluster) awaitTick(name string, n int) {
 	c.t.Helper()
 	c.Eventually(90*time.Second, fmt.Sprintf("tick %d of %s", n, name), func() error {
-		r := c.Run("vm", "logs", name)
+		r := c.Run("logs", name)
 		if got := strings.Count(r.out, "blixard-guest: tick"); got < n {
 			return fmt.Errorf("%d ticks: %s", got, tailOf(r.String(), 300))
 		}
@@ -39,7 +39,7 @@ func (c *Cluster) awaitTick(name string, n int) {
 }
 
 func (c *Cluster) tickCount(name string) int {
-	return strings.Count(c.Run("vm", "logs", name).out, "blixard-guest: tick")
+	return strings.Count(c.Run("logs", name).out, "blixard-guest: tick")
 }
 
 func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
@@ -131,7 +131,7 @@ func TestBadGuestsReportTheirFailure(t *testing.T) {
 			v, _ := c.VM(name)
 			get := c.Run("vm", "get", name)
 			if v.GetStatus().GetPhase() != phase {
-				return fmt.Errorf("it is:\n%s\n%s", get.out, tailOf(c.Run("vm", "logs", name).out, 500))
+				return fmt.Errorf("it is:\n%s\n%s", get.out, tailOf(c.Run("logs", name).out, 500))
 			}
 			for _, w := range words {
 				if !strings.Contains(get.out, w) {
@@ -164,7 +164,7 @@ func TestBadGuestsReportTheirFailure(t *testing.T) {
 
 	bad := []string{"hang", "deaf", "exit", "exit=3", "panic"}
 	for _, b := range bad {
-		c.Must(create(strings.ReplaceAll(b, "=", "-"), "--cmdline", "blixard.behave="+b, "--restart", "on-failure", "--stop-grace", "2s", "--no-wait")...)
+		c.Must(create(strings.ReplaceAll(b, "=", "-"), "--cmdline", "blixard.behave="+b, "--restart", "on-failure", "--stop-timeout", "2s", "--no-wait")...)
 	}
 	says("exit", logv1.Phase_PHASE_STOPPED, "Exited")
 	says("exit-3", logv1.Phase_PHASE_FAILED, "exit code 3")

@@ -59,7 +59,7 @@ health:
 
 	l.Close()
 	c.Await("web", 60*time.Second, "is in a crash loop", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetFailures() >= record.CrashLoops })
-	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "CrashLoop") || !strings.Contains(out, "vm logs web") {
+	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "CrashLoop") || !strings.Contains(out, "logs web") {
 		t.Errorf("vm get:\n%s", out)
 	}
 	if out := c.Must("vm", "explain", "web"); !strings.Contains(out, "crash loop") {

@@ -150,7 +150,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		`append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd", "disk=16", "hostkey=yes")
 	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.writeFlake("one", lines...))
 	c.awaitBoots("mail", "mail-one", 1)
-	if console := c.Must("vm", "logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {
+	if console := c.Must("logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {
 		t.Errorf("the guest has not written to its share, or has no key:\n%s", console)
 	}
 	vm, _ := c.VM("mail")

@@ -59,7 +59,7 @@ func TestNothingIsLeft(t *testing.T) {
 	l.runLifecycle("warm", rand.New(rand.NewPCG(seed, 0)), false)
 	if l.qemu {
 		// The first VM on a routed network starts the router of each host.
-		c.Must("vm", "create", "routed", "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--stop-grace", "500ms", "--network", "default")
+		c.Must("vm", "create", "routed", "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--stop-timeout", "500ms", "--network", "default")
 		l.runLifecycle("warmer", rand.New(rand.NewPCG(seed, 1)), true)
 	}
 	l.deleteAll()
@@ -163,15 +163,15 @@ func (l *leaks) countOperation(what string) {
 
 // runLifecycle creates a VM, applies random operations, and deletes it. Operations may be refused.
 func (l *leaks) runLifecycle(name string, r *rand.Rand, guest bool) {
-	args := []string{"--no-wait", "vm", "create", name, "--process", "--memory", "32", "--env", "LEAK=" + l.mark, "--stop-grace", "500ms", "--", "/bin/sh", "-c", "while :; do sleep 0.2; done"}
+	args := []string{"--no-wait", "vm", "create", name, "--process", "--memory", "32", "--env", "LEAK=" + l.mark, "--stop-timeout", "500ms", "--", "/bin/sh", "-c", "while :; do sleep 0.2; done"}
 	if guest {
-		args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--disk", "name=data,size=16", "--on-host-loss", "replace", "--stop-grace", "500ms"}
+		args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--disk", "name=data,size=16", "--on-host-loss", "replace", "--stop-timeout", "500ms"}
 		switch r.IntN(3) {
 		case 0: // without a disk
-			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--stop-grace", "500ms"}
+			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--stop-timeout", "500ms"}
 		case 1: // with a volume and a host port
 			l.tryCommand("create volume", "--no-wait", "volume", "create", "data-"+name, "--size", "16")
-			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--volume", "data-" + name, "-p", fmt.Sprintf("127.0.0.1:%d:7", 20000+r.IntN(10000)), "--stop-grace", "500ms"}
+			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--volume", "data-" + name, "-p", fmt.Sprintf("127.0.0.1:%d:7", 20000+r.IntN(10000)), "--stop-timeout", "500ms"}
 		}
 	}
 	l.tryCommand("create", args...)
@@ -183,7 +183,7 @@ func (l *leaks) runLifecycle(name string, r *rand.Rand, guest bool) {
 		time.Sleep(time.Duration(r.IntN(1500)) * time.Millisecond)
 		switch what := verbs[r.IntN(len(verbs))]; what {
 		case "update":
-			l.tryCommand(what, "--no-wait", "vm", "update", name, "--memory", fmt.Sprint(64+r.IntN(64)), "--restart")
+			l.tryCommand(what, "--no-wait", "vm", "update", name, "--memory", fmt.Sprint(64+r.IntN(64)), "--now")
 		case "kill", "kill shim":
 			l.killProcess(name, what)
 		case "migrate offline":

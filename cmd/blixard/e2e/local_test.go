@@ -27,7 +27,7 @@ func TestVMCannotUseSocket(t *testing.T) {
 	script := fmt.Sprintf("%s --server %s --timeout 5s vm list; echo ended with $?; sleep 1000", filepath.Join(bin, "blixard"), server)
 	c.Must("--server", server, "vm", "create", "spy", "--process", "--", "/bin/sh", "-c", script)
 	c.Eventually(30*time.Second, "the answer in the VM", func() error {
-		out := c.Must("--server", server, "vm", "logs", "spy")
+		out := c.Must("--server", server, "logs", "spy")
 		if !strings.Contains(out, "ended with ") {
 			return fmt.Errorf("its console says %q", out)
 		}

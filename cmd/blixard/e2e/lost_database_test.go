@@ -85,7 +85,7 @@ func TestHostWithoutDatabaseEndsItsGuestBeforeItJoins(t *testing.T) {
 	c.AwaitOutput(volume, "disk", "list", "--orphaned")
 	c.Must("disk", "attach", writer.Name+"/"+volume, "old")
 	c.Must(create("second", "--volume", "old", "--cmdline", "blixard.count=old")...)
-	c.AwaitOutput("disk old has counted to", "vm", "logs", "second")
+	c.AwaitOutput("disk old has counted to", "logs", "second")
 	c.mustEventually("-y", "node", "confirm-off", writer.Name+"-lost")
 	r.awaitCounting(mirror.Name)
 	if _, runsTwice := writer.RunningVMs()[r.vm.GetUid()]; runsTwice {
@@ -176,7 +176,7 @@ func startHostWithCounter(t *testing.T) (*Cluster, *Node) {
 	n := c.Add().Start().Await()
 	n.must(n.Node.Join(testContext(t), c.Node(1).Client(), blixardv1.NodeRole_NODE_ROLE_HOST))
 	c.Must(createCounter("db")...)
-	c.AwaitOutput("start 1", "vm", "logs", "db")
+	c.AwaitOutput("start 1", "logs", "db")
 	return c, n
 }
 
@@ -240,7 +240,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	c.Must("volume", "create", "data", "--size", "16", "--copies", "2")
 	c.Must(create("roamer", "--volume", "plain", "--volume", "data", "--cmdline", roamCmdline)...)
 	host := c.HostOf("roamer")
-	c.AwaitOutput("has counted to", "vm", "logs", "roamer")
+	c.AwaitOutput("has counted to", "logs", "roamer")
 
 	// The open files move to directories that no order names.
 	var left []string

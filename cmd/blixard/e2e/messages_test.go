@@ -33,13 +33,13 @@ func TestCreateExplainsWhyVMDoesNotStart(t *testing.T) {
 		t.Errorf("said %d times:\n%s", n, r.err)
 	}
 	c.Must("--no-wait", "vm", "create", "bad", "--hypervisor", "process", "--require", "zone=mars", "--process", "--", "/bin/true")
-	c.Fails(failure.ExitConflict, []string{"has no host"}, "vm", "logs", "bad")
+	c.Fails(failure.ExitError, []string{"has no host"}, "logs", "bad")
 	c.Must("image", "push", junk, "junk")
 	if r := c.Run("--no-wait", "vm", "create", "bare", "--kernel", "junk"); r.code == 0 {
 		// Every server reports that a VM which never started has no console.
 		for _, n := range c.nodes {
-			r := c.Run("--server", n.Address, "vm", "logs", "bare")
-			if r.code != failure.ExitConflict || strings.Contains(r.err, "does not respond") {
+			r := c.Run("--server", n.Address, "logs", "bare")
+			if r.code != failure.ExitError || !strings.Contains(r.err, "no console") || strings.Contains(r.err, "does not respond") {
 				t.Errorf("asked %s: %v", n.Name, r)
 			}
 		}

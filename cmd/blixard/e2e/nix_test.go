@@ -190,7 +190,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	says := func(word string) {
 		t.Helper()
 		c.Eventually(20*time.Second, "the VM says "+word, func() error {
-			out := c.Must("vm", "logs", "web")
+			out := c.Must("logs", "web")
 			if lines := strings.Fields(out); len(lines) == 0 || lines[len(lines)-1] != word {
 				return fmt.Errorf("it said %q", out)
 			}
@@ -218,10 +218,10 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	if other == home {
 		other = c.Node(2)
 	}
-	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "making one that says one") {
+	if out := c.Must("logs", "--build", "web"); !strings.Contains(out, "making one that says one") {
 		t.Errorf("the build's log: %q", out)
 	}
-	if out := c.Must("vm", "logs", "--build", "-f", "web"); !strings.Contains(out, "says one") { // returns, because the build has ended
+	if out := c.Must("logs", "--build", "-f", "web"); !strings.Contains(out, "says one") { // returns, because the build has ended
 		t.Errorf("the build's log, followed: %q", out)
 	}
 
@@ -255,14 +255,14 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 
 	// A failed build does not affect the running VM.
 	writeUserFlake(t, flake, "three'")
-	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "vm logs --build web", "vm rollback web"},
-		"vm", "update", "web", "--flake", flake+"#web", "--restart")
-	c.AwaitOutput("failed: ", "vm", "logs", "--build", "web") // the host may have begun the next try
+	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "logs --build web", "vm rollback web"},
+		"vm", "update", "web", "--flake", flake+"#web", "--now")
+	c.AwaitOutput("failed: ", "logs", "--build", "web") // the host may have begun the next try
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Running") || !strings.Contains(out, "Spec generation 3 could not be built; the VM runs with generation 2") {
 		t.Errorf("get: %s", out)
 	}
 	says("two")
-	if out := c.Must("vm", "rollback", "web", "--to", "1", "--restart"); !strings.Contains(out, "Running") {
+	if out := c.Must("vm", "rollback", "web", "--to", "1", "--now"); !strings.Contains(out, "Running") {
 		t.Errorf("rollback: %s", out)
 	}
 	says("one")
@@ -273,7 +273,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 
 	// --prebuild also waits for the other hosts after a restart.
 	writeUserFlake(t, flake, "four")
-	c.Must("vm", "update", "web", "--flake", flake+"#web", "--restart")
+	c.Must("vm", "update", "web", "--flake", flake+"#web", "--now")
 	if out := c.Must("vm", "build", "web", "--prebuild", "1"); !strings.Contains(out, "Prepared on "+other.Name+"\n") {
 		t.Errorf("prebuild after a restart: %s", out)
 	}

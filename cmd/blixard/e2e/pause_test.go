@@ -18,7 +18,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	pid := n.PIDOf(vm)
-	length := func() int { return len(c.Must("vm", "logs", "web")) }
+	length := func() int { return len(c.Must("logs", "web")) }
 
 	if out := c.Must("vm", "pause", "web"); !strings.Contains(out, "Paused by its user (blixard vm resume web)") {
 		t.Errorf("pause says:\n%s", out)

@@ -21,7 +21,7 @@ func TestCommandsReportMissingQuorum(t *testing.T) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for _, command := range []string{
-		"vm list", "vm get a", "vm explain a", "vm history a", "vm stop a", "vm logs a", "vm logs -f a",
+		"vm list", "vm get a", "vm explain a", "vm history a", "vm stop a", "logs a", "logs -f a",
 		"events", "events -f", "vm list -w", "node list", "node get n1", "node cordon n1", "node drain n1",
 		"snapshot list", "snapshot get a", "volume list", "network list", "image list",
 		"cluster pins", "cluster backup -", "cluster settings set --lease 20s",

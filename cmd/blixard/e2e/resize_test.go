@@ -26,7 +26,7 @@ func TestResizeWithoutBalloonNeedsRestart(t *testing.T) {
 	if vm, _ := c.VM("web"); vm.GetPlacement().GetMemoryMib() != 96 { // the VM may have restarted with the larger size
 		t.Errorf("accounted are %d MiB", vm.GetPlacement().GetMemoryMib())
 	}
-	c.Must("vm", "resize", "web", "--memory", "72", "--restart")
+	c.Must("vm", "resize", "web", "--memory", "72", "--now")
 	vm, _ = c.VM("web")
 	if p := vm.GetPlacement(); vm.GetUid() != before.GetUid() || vm.GetStatus().GetAttempt() != 2 || p.GetMemoryMib() != 72 || p.GetVcpus() != 2 {
 		t.Errorf("%v", vm)

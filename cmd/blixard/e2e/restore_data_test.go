@@ -43,7 +43,7 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n3.AwaitOutput("has not reported yet", "vm", "explain", "web")
 	n2.Must("cluster", "rejoin", n3.address)
 	n3.AwaitRunning("web", "n2")
-	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "vm", "logs", "web")
+	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "logs", "web")
 	n3.AwaitRunning("old", "n2")
 	n3.Must("vm", "backup", "old", "old.backup")
 

@@ -18,7 +18,7 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
 	n1.Must("volume", "create", "data", "--size", "16", "--host", "n2")
 	n1.createOn("n2", createCounter("db")...)
-	n1.AwaitOutput("start 1", "vm", "logs", "db")
+	n1.AwaitOutput("start 1", "logs", "db")
 	r := n1.Run("rehearse", "--lose", "any")
 	if !strings.Contains(r.err, "--on-host-loss replace") || strings.Contains(r.err, "--copies") {
 		t.Errorf("the advice for a process: %s", r)

@@ -75,7 +75,7 @@ func TestOpenStreamsEndWithTheReason(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, oneServer)
 	c.Must(createTicker("web")...)
-	c.expectStreamsEnd(t, failure.ExitDenied, "events -f", "vm logs -f web", "vm list -w")
+	c.expectStreamsEnd(t, failure.ExitDenied, "events -f", "logs -f web", "vm list -w")
 }
 
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {

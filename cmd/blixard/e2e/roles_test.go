@@ -36,7 +36,7 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	if h := c.HostOf("web"); h.Name != "n2" {
 		t.Errorf("it is on %s", h.Name)
 	}
-	c.Must("--server", c.Node(2).Address, "vm", "logs", "web")
+	c.Must("--server", c.Node(2).Address, "logs", "web")
 	vm, _ := c.VM("web")
 	pid := c.Node(2).PIDOf(vm)
 	c.Node(2).Kill()

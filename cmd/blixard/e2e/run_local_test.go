@@ -134,7 +134,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 		t.Errorf("a restore: %v", r)
 	}
 	must(as(0, "exec", "restored", "test", "!", "-e", "/kept/file"))
-	must(as(0, "vm", "update", "restored", "--restart", "--set", fmt.Sprintf("shares=[{tag: a, source: %s/kept, mount_point: /kept, user: '0'}]", dir)))
+	must(as(0, "vm", "update", "restored", "--now", "--set", fmt.Sprintf("shares=[{tag: a, source: %s/kept, mount_point: /kept, user: '0'}]", dir)))
 	must(as(0, "exec", "restored", "test", "-e", "/kept/file"))
 	c.Must("rm", "-f", "restored", "link")
 

@@ -144,7 +144,7 @@ func checkShell(c *Cluster, image string) {
 func checkWebServer(c *Cluster, image string) {
 	t := c.t.(*testing.T)
 	port := strconv.Itoa(freePort(t))
-	if r := c.Run("run", "-d", "--name", "web", "-p", port+":80", "--stop-grace", "2m", image); r.out != "web\n" || !strings.Contains(r.err, "web waits for that host") {
+	if r := c.Run("run", "-d", "--name", "web", "-p", port+":80", "--stop-timeout", "2m", image); r.out != "web\n" || !strings.Contains(r.err, "web waits for that host") {
 		t.Fatal(r)
 	}
 	s := c.openScreen("exec", "-it", "web", "bash")
@@ -224,7 +224,7 @@ func TestRunReportsEndOfProgram(t *testing.T) {
 	if r := c.RunInput(input, "run", "-i", "--rm", "-u", "7:8", "-w", "/new", image, "sh", "-c", "cat; echo $(id -u):$(id -G) $PWD >/dev/stderr; exit 130"); r.code != 130 || r.out != input || !strings.HasSuffix(r.err, "7:8 /new\n") {
 		t.Errorf("exit code %d, %d bytes, %q", r.code, len(r.out), r.err)
 	}
-	s := c.openScreen("run", "--rm", "--stop-grace", "2s", image, "sh", "-c", "trap 'echo ignored' INT; echo ready; while :; do sleep 1; done")
+	s := c.openScreen("run", "--rm", "--stop-timeout", "2s", image, "sh", "-c", "trap 'echo ignored' INT; echo ready; while :; do sleep 1; done")
 	s.expect("", "ready")
 	s.expect("\x03", "ignored")
 	s.expect("", "Press Ctrl-C again")
@@ -251,7 +251,7 @@ func TestKillWritesFilesAndWaitReportsEndWithRm(t *testing.T) {
 	t.Parallel()
 	c, registry := newMachine(t)
 	image := registry.Image("debian:12")
-	c.Must("run", "-d", "--name", "a", "--stop-grace", "10m", "-v", "data:/data", image, "sleep", "1000")
+	c.Must("run", "-d", "--name", "a", "--stop-timeout", "10m", "-v", "data:/data", image, "sleep", "1000")
 	c.Must("exec", "a", "sh", "-c", "echo unsynced >/data/file")
 	c.Must("rm", "-f", "a")
 	c.Must("run", "-d", "--rm", "--name", "b", "-v", "data:/data", image, "sh", "-c", "until test -e /end; do sleep 0.1; done; exit 42")
@@ -266,7 +266,7 @@ func TestRunSystemd(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
-	c.Must("run", "-d", "--name", "a", "--stop-grace", "2m", registry.Image("systemd"))
+	c.Must("run", "-d", "--name", "a", "--stop-timeout", "2m", registry.Image("systemd"))
 	c.Eventually(bootTimeout, "systemd has started all units", func() error {
 		if r := c.Run("exec", "a", "systemctl", "is-system-running", "--wait"); r.out != "running\n" {
 			return fmt.Errorf("%v", r)

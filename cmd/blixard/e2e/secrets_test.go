@@ -184,5 +184,5 @@ func TestFlakeVMGetsSecretsFromItsAgent(t *testing.T) {
 		return nil
 	})
 	c.Fails(failure.ExitError, []string{"can't get its secrets", "blixard-agent"},
-		"--timeout", "180s", "vm", "create", "bare", "--restart-policy", "never", "--flake", c.writeFlake("two", sleepingLines...), "--secret", "pw")
+		"--timeout", "180s", "vm", "create", "bare", "--restart", "never", "--flake", c.writeFlake("two", sleepingLines...), "--secret", "pw")
 }

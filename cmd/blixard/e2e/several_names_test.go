@@ -20,22 +20,21 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		c.Must("volume", "create", name, "--size", "1")
 		file := filepath.Join(t.TempDir(), name)
 		putFile(t, file, name)
-		c.Must("image", "push", file, name)
 		c.Must("secret", "create", name, file)
 		c.Must("network", "create", name, fmt.Sprintf("10.%d.0.0/24", i+1))
 	}
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
-		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true, "volume inspect": true,
+		"node stats": true, "vm build": true, "snapshot delete": true, "disk delete": true, "volume inspect": true,
 		"node label": true, "network allow": true, // take one name, and several labels or ports
 		"address add": true, "address delete": true, // need hosts with a LAN
 		"vm run": true, "vm exec": true, // the words of a command
-		"image rm": true, // prints the lines of Docker
+		"image rm": true, "image delete": true, // print the lines of Docker
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
 		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node restore", "n1 n2"},
-		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"}, {"image delete", "a b"},
+		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"},
 		{"volume rm", "c d"}, {"network rm", "c d"}, {"secret delete", "a b"},
 	} {
 		words := strings.Fields(step.command)

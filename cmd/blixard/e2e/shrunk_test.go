@@ -87,7 +87,7 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 
 	// A writable layer.
 	c.Must("stop", "db")
-	c.Must("vm", "update", "db", "--detach", "data")
+	c.Must("vm", "update", "db", "--detach-volume", "data")
 	_, putBack = shortenFile(t, host, "vms", "*", "disks", "writable-layer.raw")
 	wantFailure(c, cause, "vm", "backup", "db", backup)
 	wantFailure(c, cause, "start", "db")

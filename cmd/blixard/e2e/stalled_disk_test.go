@@ -80,7 +80,7 @@ func startStallRig(t *testing.T, copies int, onDisk string) *stallRig {
 
 	// The grace time is longer than the test, because a guest whose disk stalls can't shut down.
 	r.Must("volume", "create", "--size", "1g", "--copies", fmt.Sprint(copies), "data")
-	r.Must("run", "-d", "--name", "db", "--restart", "always", "--stop-grace", "10m", "--copies", fmt.Sprint(copies), "-v", "data:/data", image,
+	r.Must("run", "-d", "--name", "db", "--restart", "always", "--stop-timeout", "10m", "--copies", fmt.Sprint(copies), "-v", "data:/data", image,
 		"sh", "-c", appendUntilError)
 	r.Must("exec", "db", "sh", "-c", "echo friday >/data/day && sync")
 

@@ -166,10 +166,9 @@ func TestFullWritableLayerCanBeCleanedUp(t *testing.T) {
 		[2]string{`mkdir /many; cd /many; perl -e '1 while open F, ">", ++$i; print "$!\n"'; df --output=iavail / | tail -1`, `No space left on device\n *0`})
 	c.Must("vm", "restart", "full")
 	c.expectScripts("full", [2]string{`rm /many/1 && touch /file && echo writable`, "writable"})
-	if r := c.Run("logs", "full"); !regexp.MustCompile(`warning: .*/etc/hosts`).MatchString(r.err) {
+	if r := c.Run("logs", "full"); !regexp.MustCompile(`(?m)^blixard: warning: .*/etc/hosts`).MatchString(r.err) {
 		t.Errorf("the log lacks the warning: %v", r)
 	}
-	c.expectOutput(`(?m)^blixard: warning: `, "vm", "logs", "full") // without the mark of standard error
 }
 
 // The last size needs memory above 4 GiB in the guest's address space, and therefore a bounce buffer.

@@ -61,7 +61,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	for disk, bytes := range map[string]int{"data": 16 << 20, "images": 16 << 20, "own": 8 << 20} {
 		words := fmt.Sprintf("disk %s of %d holds %q", disk, bytes, "uid="+vm.GetUid()+" attempt=1")
 		other.Eventually(90*time.Second, words, func() error {
-			if r := other.Run("vm", "logs", "copy"); !strings.Contains(r.out, words) {
+			if r := other.Run("logs", "copy"); !strings.Contains(r.out, words) {
 				return fmt.Errorf("%s", tailOf(r.String(), 400))
 			}
 			return nil
@@ -122,14 +122,14 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 	other.Must("--timeout", "120s", "vm", "restore", "--no-memory", file, "--name", "booted")
 	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
 	other.Await("copy", 90*time.Second, "continues", func(*logv1.VM, string) bool {
-		return other.lastTick("copy") > 3 && strings.Contains(other.Run("vm", "logs", "copy").out, "restored name=copy")
+		return other.lastTick("copy") > 3 && strings.Contains(other.Run("logs", "copy").out, "restored name=copy")
 	})
-	if out := other.Must("vm", "logs", "copy"); strings.Contains(out, "up name=") {
+	if out := other.Must("logs", "copy"); strings.Contains(out, "up name=") {
 		t.Errorf("it has booted:\n%s", tailOf(out, 600))
 	}
 	words := fmt.Sprintf("disk own of %d holds %q", 8<<20, "uid="+vm.GetUid()+" attempt=1")
 	other.Eventually(90*time.Second, words, func() error {
-		if r := other.Run("vm", "logs", "booted"); !strings.Contains(r.out, words) {
+		if r := other.Run("logs", "booted"); !strings.Contains(r.out, words) {
 			return fmt.Errorf("%s", tailOf(r.String(), 400))
 		}
 		return nil

@@ -42,7 +42,7 @@ var _ = documented("cluster.md", "Change who votes", func(p *page) {
 	n1.AwaitOutput("n2 ", "node", "list")
 	n1.Must("node", "label", "n4", "promoted=yes")
 	n4.MustShell(`test -s "$BLIXARD_DATA_DIR/secrets.key"`)
-	if out := n1.Must("vm", "logs", "web"); strings.Count(out, "started") != 1 {
+	if out := n1.Must("logs", "web"); strings.Count(out, "started") != 1 {
 		p.Errorf("the VM did not keep running:\n%s", out)
 	}
 	n1.AwaitReady(3)

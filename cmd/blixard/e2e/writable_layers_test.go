@@ -241,7 +241,7 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	}
 	change := func(message string, args ...string) {
 		t.Helper()
-		if r := c.Run(append(args, "--restart")...); r.code != 0 || !strings.Contains(r.err, message) {
+		if r := c.Run(append(args, "--now")...); r.code != 0 || !strings.Contains(r.err, message) {
 			t.Fatalf("%v: %v", args, r)
 		}
 	}
@@ -252,9 +252,9 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	release("2", "3", "/data")
 	change("", "vm", "update", "web", "--env", "E=e")
 	visit("web", "22e 122e")
-	change("layer of web is replaced", "vm", "update", "web", "--pull")
+	change("layer of web is replaced", "vm", "update", "web", "--pull", "always")
 	visit("web", "3e 122e3e")
-	change("is unchanged", "vm", "update", "web", "--pull")
+	change("is unchanged", "vm", "update", "web", "--pull", "always")
 
 	lost := c.HostOf("web")
 	lost.Lose()

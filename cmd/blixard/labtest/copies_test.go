@@ -65,9 +65,9 @@ func testCopies(m1 machine) {
 
 	// On busy emulated machines, a lease of 15 s expires without a fault.
 	m1.run("blixard node cordon m2; blixard --no-wait vm create records --disk name=data,size=64MiB -p 8008:8 --memory 256MiB --hypervisor qemu " +
-		"--kernel /lab/cache/vmlinuz --initrd /lab/cache/initrd --cmdline blixard.records=data --stop-grace 1s --lease 45s")
+		"--kernel /lab/cache/vmlinuz --initrd /lab/cache/initrd --cmdline blixard.records=data --stop-timeout 1s --lease 45s")
 	m1.await(`^records +m1 +Running`, "blixard vm list")
-	m1.run("blixard node uncordon m2; blixard --timeout 10m vm update records --copies 2 --restart")
+	m1.run("blixard node uncordon m2; blixard --timeout 10m vm update records --copies 2 --now")
 	m2.run(recordsClient + "; systemd-run --collect --unit client bash /var/tmp/records write")
 	defer m2.succeeds("systemctl stop client")
 	awaitRecords := func() {

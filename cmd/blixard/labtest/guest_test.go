@@ -15,7 +15,7 @@ func testRun(m machine) {
 	m.run("! command -v xz") // Blixard must unpack the .ko.xz modules of Debian 13 itself
 	m.ensureImage()
 	others := m.run(listGuests)
-	m.run("blixard run -d --name web -m 256m --stop-grace 1s -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
+	m.run("blixard run -d --name web -m 256m --stop-timeout 1s -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
 	defer m.run("blixard rm -f web")
 	m.await("^hello$", fetch("127.0.0.1", 8080))
 	m.expect("^19000[0-9]{5}$", "ps -o uid= -p "+m.newGuest(others))
@@ -27,7 +27,7 @@ func testRun(m machine) {
 // VMs start from a template under KVM, each with its own identity. A balloon leaves the template intact, and a snapshot does not need it.
 func testTemplate(m machine) {
 	const (
-		run      = "blixard run -d -m 256m --stop-grace 1s --hypervisor qemu --name "
+		run      = "blixard run -d -m 256m --stop-timeout 1s --hypervisor qemu --name "
 		bootID   = " cat /proc/sys/kernel/random/boot_id"
 		checksum = "cksum </proc/%s/fd/63"
 	)
@@ -78,7 +78,7 @@ func (m machine) newGuest(earlier string) string {
 func testMemoryLimit(m machine) {
 	m.ensureImage()
 	others := m.run(listGuests)
-	m.run("blixard run -d --name greedy --template off -m 256m --stop-grace 1s busybox:1 sleep 1000000")
+	m.run("blixard run -d --name greedy --template off -m 256m --stop-timeout 1s busybox:1 sleep 1000000")
 	defer m.run("blixard rm -f greedy")
 	m.await("", "blixard exec greedy true")
 	cgroup := m.run("sed -n 's|^0::|/sys/fs/cgroup|p' /proc/" + m.newGuest(others) + "/cgroup")

@@ -53,7 +53,7 @@ func joinHosts(m1, m2 machine) (leave func()) {
 }
 
 func checkOverlay(m1, m2 machine) {
-	const run = "blixard run -d -m 256m --stop-grace 1s --network default "
+	const run = "blixard run -d -m 256m --stop-timeout 1s --network default "
 	m1.run(run + "--name web --require name=m1 -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
 	m1.run(run + "--name client --require name=m2 busybox:1 sleep 1000000")
 	m1.await("^hello$", "blixard exec client wget -qO- http://web/")

@@ -42,7 +42,7 @@ func (m machine) ensureVM(hypervisor string) {
 	m.t.Helper()
 	m.ensureImage()
 	if !m.succeeds("blixard start " + hypervisor) {
-		m.run(fmt.Sprintf("blixard run -d --name %[1]s --hypervisor %[1]s -v %[1]s:/data -m 256m --restart always --stop-grace 2m busybox:1 %s",
+		m.run(fmt.Sprintf("blixard run -d --name %[1]s --hypervisor %[1]s -v %[1]s:/data -m 256m --restart always --stop-timeout 2m busybox:1 %s",
 			hypervisor, historyProgram))
 	}
 	m.await("^started$", "blixard exec "+hypervisor+" tail -n 1 /history")

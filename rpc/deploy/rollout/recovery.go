@@ -36,7 +36,7 @@ func (r *Rollout) fail(t task, err *Error) {
 	if t.verb == awaitStarted || t.verb == awaitUp || t.verb == awaitStable {
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
 		if err.Next = "correct the source, and deploy again"; !t.isAddedReplica() {
-			err.Next += fmt.Sprintf("; 'blixard vm logs %s' shows all output", t.Name)
+			err.Next += fmt.Sprintf("; 'blixard logs %s' shows all output", t.Name)
 		}
 		if len(r.plan.Groups) > 1 {
 			err.Next += fmt.Sprintf("; --skip %s deploys the others", t.group.Name)
@@ -132,7 +132,7 @@ func (r *Rollout) unstageVM(c *Change, spec *blixardv1.VMSpec, record Record) []
 
 func (r *Rollout) offerRollback(c *Change, from *blixardv1.VMGeneration) {
 	if from != nil {
-		r.report(c, "returns to the last version that was up with 'blixard deploy --rollback', or alone with 'blixard vm rollback %s --to %d --restart'.",
+		r.report(c, "returns to the last version that was up with 'blixard deploy --rollback', or alone with 'blixard vm rollback %s --to %d --now'.",
 			c.Name, from.Generation)
 	}
 }

@@ -112,7 +112,7 @@ function resize(vm: VM) {
       `${memory}MiB`,
       "--cpus",
       cpus,
-      ...flag("--restart", !!restart),
+      ...flag("--now", !!restart),
     ],
     run: ({ memory, cpus, restart }) =>
       api.vm.updateVM({
@@ -131,7 +131,7 @@ const rebuild = (vm: VM) =>
     role: Role.ADMIN,
     effect: "The host builds the system again, from the newest version of all inputs.",
     fields: { restart: { label: "Restart the VM with the new build", type: "checkbox" } },
-    command: ({ restart }) => ["vm", "build", vm.name, "--refresh", ...flag("--restart", !!restart)],
+    command: ({ restart }) => ["vm", "build", vm.name, "--refresh", ...flag("--now", !!restart)],
     run: ({ restart }) => api.vm.buildVM({ ...identity(vm), refresh: true, restart: !!restart }),
   });
 
@@ -147,7 +147,7 @@ export const rollBack = (vm: VM, generation: number, changesWritableLayer: boole
         ? "That generation does not use the current writable layer. The files in this layer will not be visible."
         : "",
     fields: { restart: restartField },
-    command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--restart", !!restart)],
+    command: ({ restart }) => ["vm", "rollback", vm.name, "--to", String(generation), ...flag("--now", !!restart)],
     run: ({ restart }) => api.vm.rollbackVM({ ...identity(vm), generation, restart: !!restart }),
   });
 

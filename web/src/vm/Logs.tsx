@@ -37,7 +37,7 @@ export function Logs({ vm }: { vm: VM }) {
   return (
     <Section
       title="Logs"
-      command={["vm", "logs", "--follow", ...flag("--build", !!build), vm.name]}
+      command={["logs", "--follow", ...flag("--build", !!build), vm.name]}
       tools={isNixOS(vm) && <Input type="checkbox" label="Log of the build" value={build} onValue={setBuild} />}
     >
       <ProblemNote problem={problem} />

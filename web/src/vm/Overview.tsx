@@ -17,7 +17,7 @@ import type { Sample } from "./samples";
 export function Overview({ vm, samples }: { vm: VM; samples: Sample[] }) {
   return (
     <>
-      <Section title="Usage" command={["vm", "top", vm.name]}>
+      <Section title="Usage" command={["stats", vm.name]}>
         <Graphs samples={samples} />
       </Section>
       <div class="columns">

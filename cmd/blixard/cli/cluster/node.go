@@ -22,7 +22,7 @@ type NodeCmd struct {
 	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine to the cluster."`
 	Promote  nodePromoteCmd    `cmd:"" help:"Give a node a vote. A host becomes a server, and its VMs continue to run."`
 	Demote   nodeDemoteCmd     `cmd:"" help:"Take the vote of a server. The server keeps the state of the cluster."`
-	Top      nodeTopCmd        `cmd:"" help:"Show live resource usage of nodes."`
+	Stats    nodeStatsCmd      `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon nodeUncordonCmd   `cmd:"" help:"Allow new VMs on nodes again."`
 	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`

@@ -41,6 +41,7 @@ type LogWriter struct {
 	Stdout, Stderr io.Writer
 	Since, Until   time.Time // zero: no limit
 	Timestamps     bool      // keep them
+	LacksTimes     bool      // the lines of the log have no timestamps, so all are shown
 
 	stamp    []byte // the beginning of the current line
 	shown    bool
@@ -75,7 +76,7 @@ func (w *LogWriter) Write(p []byte) (int, error) {
 func (w *LogWriter) filter(p []byte) (parts []logPart) {
 	for piece := range bytes.Lines(p) {
 		endsLine := piece[len(piece)-1] == '\n'
-		if n := min(stampBytes-len(w.stamp), len(piece)); n > 0 {
+		if n := min(stampBytes-len(w.stamp), len(piece)); n > 0 && !w.LacksTimes {
 			w.stamp, piece = append(w.stamp, piece[:n]...), piece[n:]
 			if len(w.stamp) < stampBytes && !endsLine {
 				break
@@ -87,7 +88,7 @@ func (w *LogWriter) filter(p []byte) (parts []logPart) {
 				clear(w.stamp)
 			}
 		}
-		if w.shown {
+		if w.shown || w.LacksTimes {
 			parts = w.appendPiece(parts, piece)
 		}
 		if endsLine {

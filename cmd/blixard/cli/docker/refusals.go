@@ -28,8 +28,7 @@ var refusedFlags = map[string][]refusal{
 		{"kernel-memory memory-swappiness", "a VM has a fixed amount of memory and no swap space", "use --memory"},
 		{"blkio-weight blkio-weight-device device-read-bps device-read-iops device-write-bps device-write-iops io-maxbandwidth io-maxiops",
 			"a VM does not use the block devices of its host", "a spec file can limit each disk: see 'blixard schema'"},
-		{"device device-cgroup-rule gpus", "a VM has its own kernel, and can't open the device files of its host",
-			"the VM has its own /dev/fuse and /dev/net/tun; 'blixard vm create --device' passes a PCI device"},
+		noDeviceFiles,
 		{"runtime isolation", "each image runs in a VM", "use --hypervisor"},
 		{"log-driver log-opt", "the host stores the newest 16 MiB of the output of each VM", "use 'blixard logs'"},
 		{"volume-driver", "Blixard has one kind of volume", "use --copies for a volume that survives its host"},
@@ -43,6 +42,10 @@ var refusedFlags = map[string][]refusal{
 	"volume create": {
 		{"d driver", "Blixard has one kind of volume, which is a disk", "remove the flag; --size sets the size, and --copies the number of hosts"},
 		{"o opt", "a volume is a disk, and has no driver that takes options", "use --size for the size, as in --size 1g"},
+	},
+	"stats": {
+		{"a all", "only a running VM uses CPU time and memory", "use 'blixard ps -a' for the other VMs"},
+		{"format no-trunc", "the table has other columns than Docker's, and shortens none", "use -o json"},
 	},
 	"exec":    {fixedKeys},
 	"attach":  {fixedKeys},
@@ -59,6 +62,9 @@ var refusedFlags = map[string][]refusal{
 var (
 	fixedKeys   = refusal{"detach-keys", "the keys that disconnect are always Ctrl-P Ctrl-Q", "remove the flag"}
 	fixedSignal = refusal{"s signal", "a VM keeps the stop signal that it was created with", "use 'blixard kill --signal' for another signal"}
+
+	noDeviceFiles = refusal{"device-cgroup-rule gpus", "a VM has its own kernel, and can't open the device files of its host",
+		"the VM has its own /dev/fuse and /dev/net/tun; --device KIND passes a PCI device"}
 )
 
 var refusedCommands = []refusal{
@@ -67,17 +73,21 @@ var refusedCommands = []refusal{
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
 	{"compose stack", "the command has another name", "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
-	{"stats", "the command has another name", "blixard vm top"},
 	{"update", "the command has another name", "blixard vm update NAME"},
 	{"info system", "the command has another name", "blixard cluster status"},
 }
 
 // ExplainFlag returns why a command lacks a flag of Docker, or nil if Docker has no such flag.
 func ExplainFlag(command, flag string) *failure.Failure {
-	if command == "create" {
+	if command == "create" || command == "update" {
 		command = "run"
 	}
 	return explain(refusedFlags[command], strings.TrimLeft(flag, "-"), flag+" is not supported")
+}
+
+// ExplainDeviceFile returns why --device does not accept a path.
+func ExplainDeviceFile(path string) *failure.Failure {
+	return &failure.Failure{Code: failure.ExitUsage, What: "--device " + path + " is not supported", Why: noDeviceFiles.why, Next: noDeviceFiles.next}
 }
 
 // ExplainCommand returns why Blixard lacks a command of Docker, or nil if Docker has no such command.

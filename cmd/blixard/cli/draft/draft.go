@@ -3,6 +3,7 @@ package draft
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -37,13 +38,18 @@ const NewVolumeBytes = vmspec.DefaultSparseMiB << 20
 
 // New returns a draft with an empty spec.
 func New(name string) *VM {
-	return &VM{VM: specfile.VM{Name: name, Spec: &blixardv1.VMSpec{}}}
+	return &VM{VM: specfile.VM{Name: name, Spec: &blixardv1.VMSpec{}}, Annotations: map[string]string{}}
 }
 
 // Of returns a copy of an existing VM, as its user wrote it.
 func Of(vm *blixardv1.VM) *VM {
 	c := proto.CloneOf(vm)
-	return &VM{VM: specfile.VM{Name: c.GetName(), Labels: c.GetLabels(), Spec: c.GetSpec()}, Existing: vm}
+	d := New(c.GetName())
+	d.Labels = c.GetLabels()
+	d.Spec = c.GetSpec()
+	d.Existing = vm
+	maps.Copy(d.Annotations, c.GetAnnotations())
+	return d
 }
 
 // Validate returns the first error that the cluster would find in a draft without reading its state.

@@ -113,22 +113,6 @@ func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*bli
 	return stream.CloseAndReceive()
 }
 
-// PullMissingImage pulls the container image of a valid draft, unless the cluster has it.
-func PullMissingImage(s *session.Session, d *VM) error {
-	image := d.Spec.GetImage()
-	if image == nil {
-		return nil
-	}
-	var err error
-	if len(d.References) == 0 { // otherwise the draft is complete only after the upload of its files
-		err = d.Validate()
-	}
-	if err == nil {
-		_, err = PullImage(s, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
-	}
-	return err
-}
-
 func sendPull(s *session.Session, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
 	p := s.NewProgress()
 	defer p.Clear()

@@ -79,7 +79,7 @@ func printWelcome(w io.Writer, d *local.DevCluster, nodes []*blixardv1.Node) err
 Talk to it from another terminal:
   export BLIXARD_SERVER=%s
   blixard vm create hello --process -- /bin/sh -c 'while :; do date; sleep 1; done'
-  blixard vm logs -f hello
+  blixard logs -f hello
 Logs and data: %s%s
 Ctrl-C ends everything, VMs included.
 `, strings.Join(d.Sockets(), ","), d.Dir, map[bool]string{false: ", removed at the end (--keep leaves them)"}[d.Keep])

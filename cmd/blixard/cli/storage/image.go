@@ -27,7 +27,7 @@ type ImageCmd struct {
 	Ls      ImagesCmd       `cmd:"" hidden:"" docker:"" help:"List container images."`
 	Tag     TagCmd          `cmd:"" docker:"" help:"Give a container image one more name."`
 	Inspect imageInspectCmd `cmd:"" help:"Show an image and the VMs that use it."`
-	Delete  imageDeleteCmd  `cmd:"" help:"Delete images that no VM uses."`
+	Delete  RmiCmd          `cmd:"" help:"Delete images that no VM uses."`
 	Rm      RmiCmd          `cmd:"" hidden:"" docker:"" help:"Delete images that no VM uses."`
 	Prune   imagePruneCmd   `cmd:"" help:"Delete all container images that no VM uses."`
 }
@@ -158,27 +158,6 @@ func (c *imageInspectCmd) Run(s *session.Session) error {
 	row("architecture", o.GetArchitecture())
 	row("volumes", strings.Join(o.GetVolumes(), ", "))
 	return s.Print(image, t)
-}
-
-type imageDeleteCmd struct {
-	Name []string `arg:"" help:"Names of images, or sha256:DIGEST." predictor:"image"`
-}
-
-func (c *imageDeleteCmd) Run(s *session.Session) error {
-	var deleted []*blixardv1.Image
-	for _, name := range c.Name {
-		err := s.RunChange(func(id string) error {
-			r, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
-			if err == nil {
-				deleted = append(deleted, r)
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
 }
 
 type imagePruneCmd struct {

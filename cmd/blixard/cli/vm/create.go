@@ -14,14 +14,18 @@ import (
 
 type createCmd struct {
 	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
-	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
+	Argv []string `arg:"" optional:"" help:"With --image or --process: the program and its arguments, after --."`
 
 	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${create_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
 	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 
+	SourceFlags `group:"What the VM runs:"`
 	SpecFlags
-	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never (default always)."`
+}
+
+func (*createCmd) Help() string {
+	return "The defaults are --restart always and --stop-timeout 20 (150 for NixOS)."
 }
 
 func (*createCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
@@ -31,21 +35,33 @@ func (c *createCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+	for _, d := range drafts {
+		if err := c.complete(s, d, c.ValidateOnly); err != nil {
+			return err
+		}
+	}
+
+	if len(c.File) > 0 {
+		return c.createAll(s, drafts)
+	}
+	return withVolumes(s, drafts[0], c.ValidateOnly, func() error { return c.createAll(s, drafts) })
+}
+
+func (c *createCmd) createAll(s *session.Session, drafts []*draft.VM) error {
 	byName, names, err := draftsByName(drafts)
 	if err != nil {
 		return err
 	}
-	for _, d := range drafts {
-		if err := draft.PullMissingImage(s, d); err != nil {
-			return err
-		}
-	}
+
 	prepare := func(name string) error { return draft.Prepare(s, byName[name]) }
 	create := func(id, name string) (*blixardv1.VM, error) { return create(s, id, byName[name], c.ValidateOnly) }
 	if c.ValidateOnly {
 		return validateVMs(s, "created", names, prepare, create)
 	}
-	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition { return untilCopied(s, vm, session.VMStarted) }
+	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		warnWithoutCPUWeights(s, vm)
+		return untilCopied(s, vm, session.VMStarted)
+	}
 	if len(names) == 1 {
 		return s.ChangeVMs("create", names, prepare, create, goal)
 	}
@@ -89,6 +105,7 @@ func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 		return []*draft.VM{d}, err
 	}
 	alone := createCmd{File: c.File, ValidateOnly: c.ValidateOnly}
+	alone.Pull = c.Pull
 	if !reflect.DeepEqual(alone, *c) {
 		return nil, failure.Usagef("-f contains the whole VM, and can't be combined with a name or other flags")
 	}
@@ -152,13 +169,10 @@ func (c *createCmd) draftFromFlags() (*draft.VM, error) {
 	}
 	d := draft.New(c.Name)
 	d.TakeOver = draft.ParseTakeOver(c.TakeOver, c.Name)
-	if err := c.SpecFlags.applyFlags(d, "--restart", c.Restart); err != nil {
+	if err := c.applySource(d, c.Argv); err != nil {
 		return nil, err
 	}
-	if err := c.SpecFlags.applySource(d, c.Argv); err != nil {
-		return nil, err
-	}
-	if err := c.setFields(d); err != nil {
+	if err := c.apply(d); err != nil {
 		return nil, err
 	}
 	if d.Spec.Source == nil {

@@ -28,7 +28,10 @@ import (
 // ExecCmd is 'blixard exec'.
 type ExecCmd struct {
 	Words []string `arg:"" name:"vm" passthrough:"partial" help:"The name of the VM, the command and its arguments." predictor:"vm"`
+
+	Interactive bool `short:"i" help:"Send standard input to the program."`
 	ProgramFlags
+	EnvFlags
 	Detach bool `short:"d" help:"Run the command in the background."`
 }
 
@@ -46,13 +49,13 @@ func (c *ExecCmd) Run(s *session.Session) error {
 	}
 	env, err := c.readEnv()
 	if err == nil && !c.Detach {
-		err = c.checkInput(s.Terminal)
+		err = c.checkInput(s.Terminal, c.Interactive)
 	}
 	if err != nil {
 		return err
 	}
-	start := &blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: c.Workdir, User: c.User, Detach: c.Detach}
-	return runProgram(s, start, streams{input: c.Interactive, tty: c.TTY})
+	start := &blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: valueOf(c.Workdir), User: valueOf(c.User), Detach: c.Detach}
+	return runProgram(s, start, streams{input: c.Interactive, tty: valueOf(c.TTY)})
 }
 
 // AttachCmd is 'blixard attach'.
@@ -101,19 +104,22 @@ func splitCommand(words []string) (name string, argv []string) {
 	return words[0], words[1:]
 }
 
-// ProgramFlags are the flags of run and exec.
+// ProgramFlags describe how the program of a container image or of exec is started.
 type ProgramFlags struct {
-	Interactive bool     `short:"i" help:"Send standard input to the program."`
-	TTY         bool     `name:"tty" short:"t" help:"Give the program a terminal."`
-	Env         []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Environment variable (default value: the one in your shell). Repeatable."`
-	EnvFile     []string `sep:"none" placeholder:"FILE" help:"File with one environment variable per line. Repeatable." predictor:"file"`
-	Workdir     string   `short:"w" placeholder:"DIR" help:"Working directory (default: that of the image)."`
-	User        string   `short:"u" placeholder:"USER[:GROUP]" help:"User, by name or number (default: that of the image)."`
-	Privileged  bool     `hidden:"" help:"Root always has all rights in a VM."`
+	TTY        *bool   `name:"tty" short:"t" help:"Give the program a terminal."`
+	Workdir    *string `short:"w" placeholder:"DIR" help:"Working directory (default: that of the image)."`
+	User       *string `short:"u" placeholder:"USER[:GROUP]" help:"User, by name or number (default: that of the image)."`
+	Privileged bool    `hidden:"" help:"Root always has all rights in a VM."`
+}
+
+// EnvFlags set the environment of a program, in a spec or in exec.
+type EnvFlags struct {
+	Env     []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Environment variable (default value: the one in your shell). Repeatable."`
+	EnvFile []string `sep:"none" placeholder:"FILE" help:"File with one environment variable per line. Repeatable." predictor:"file"`
 }
 
 // readEnv returns the variables of --env-file and --env.
-func (f *ProgramFlags) readEnv() (map[string]string, error) {
+func (f *EnvFlags) readEnv() (map[string]string, error) {
 	words, err := readLines("--env-file", f.EnvFile)
 	if err != nil {
 		return nil, err
@@ -148,8 +154,8 @@ func readLines(flag string, files []string) (lines []string, _ error) {
 }
 
 // checkInput rejects a pipe as the input of a terminal, where the program would never see its end.
-func (f *ProgramFlags) checkInput(t *output.Terminal) error {
-	if f.Interactive && f.TTY && !output.IsTerminal(t.In) {
+func (f *ProgramFlags) checkInput(t *output.Terminal, interactive bool) error {
+	if interactive && valueOf(f.TTY) && !output.IsTerminal(t.In) {
 		return docker.Misuse{Failure: &failure.Failure{What: "standard input is not a terminal", Next: "use -i without -t"}}
 	}
 	return nil

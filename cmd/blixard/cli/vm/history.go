@@ -11,15 +11,15 @@ import (
 )
 
 type rollbackCmd struct {
-	Name    string `arg:"" help:"Name of the VM." predictor:"vm"`
-	To      uint32 `placeholder:"GENERATION" help:"Generation shown by 'blixard vm history' (default: the previous one)."`
-	Restart bool   `help:"Restart the VM with that spec."`
+	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
+	To   uint32 `placeholder:"GENERATION" help:"Generation shown by 'blixard vm history' (default: the previous one)."`
+	Now  bool   `help:"Restart the VM with that spec."`
 }
 
 func (c *rollbackCmd) Run(s *session.Session) error {
 	return s.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
 		old, _ := s.GetVM(name) // the rollback reports an error
-		vm, err := s.API.VM.RollbackVM(s.Context(), &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Restart})
+		vm, err := s.API.VM.RollbackVM(s.Context(), &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now})
 		reportWritableLayer(s, old, vm)
 		return vm, err
 	}, upToDate)

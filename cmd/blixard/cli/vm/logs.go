@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"math"
 	"slices"
@@ -26,68 +25,146 @@ type LogsCmd struct {
 	Name       string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
 	Project    string `placeholder:"NAME" help:"Show the output of all VMs of this project instead."`
 	Follow     bool   `short:"f" help:"Show new output until the VM ends."`
-	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
+	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end, or a size such as 4KiB (default: all)."`
 	Timestamps bool   `short:"t" help:"Begin each line with its time."`
 	Since      string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
 	Until      string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
+	Starts     bool   `help:"Mark each start of the VM with a line. --follow then continues until the VM is deleted."`
+	Build      bool   `help:"Show the log of the newest Nix build instead."`
 
-	lines        int
+	tailLines    int
+	tailBytes    specfile.Bytes
 	since, until time.Time
 }
 
 func (c *LogsCmd) Run(s *session.Session) error {
-	if (c.Name == "") == (c.Project == "") {
-		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --project NAME")}
-	}
-	tail, err := strconv.Atoi(c.Tail)
-	if c.Tail == "all" || tail < 0 {
-		tail = math.MaxInt
-	} else if err != nil {
-		return failure.Usagef("--tail %s: want a number or all", c.Tail)
-	}
-	if err := cmp.Or(docker.ParseTime(&c.since, "--since", c.Since), docker.ParseTime(&c.until, "--until", c.Until)); err != nil {
+	if err := c.parseFlags(); err != nil {
 		return err
 	}
-	if c.lines = tail; c.Project != "" {
+
+	if c.Project != "" {
 		return c.showProject(s)
 	}
 	return c.show(s, c.Name, output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes))
 }
 
-func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer) error {
-	out := &docker.LogWriter{Stdout: stdout, Stderr: stderr, Timestamps: c.Timestamps, Since: c.since, Until: c.until}
-	var log bytes.Buffer // a host keeps only some MiB of a log
-	req := &blixardv1.StreamVMLogsRequest{Name: name, Timestamps: true, MarkStderr: true}
-	if err := copyLog(s.Context(), s, &log, req); connect.CodeOf(err) == connect.CodeFailedPrecondition && wasNeverStarted(s, name) {
+func (c *LogsCmd) parseFlags() error {
+	if (c.Name == "") == (c.Project == "") {
+		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --project NAME")}
+	}
+	if c.Build && (c.Project != "" || c.Starts) {
+		return failure.Usagef("--build can't be combined with --project or --starts")
+	}
+	if err := c.parseTail(); err != nil {
+		return err
+	}
+
+	needsTimes := c.Timestamps || c.Since != "" || c.Until != ""
+	if needsTimes && c.readsStoredBytes() {
+		return failure.Usagef("--timestamps, --since and --until can't be combined with --build, --starts or a size in --tail")
+	}
+	return cmp.Or(docker.ParseTime(&c.since, "--since", c.Since), docker.ParseTime(&c.until, "--until", c.Until))
+}
+
+func (c *LogsCmd) parseTail() error {
+	c.tailLines = math.MaxInt
+	if c.Tail == "all" {
 		return nil
-	} else if err != nil {
-		return err
 	}
-	lines := slices.Collect(bytes.Lines(log.Bytes()))
-	out.Skip(bytes.Join(lines[:max(len(lines)-c.lines, 0)], nil))
-	if _, err := out.Write(bytes.Join(lines[max(len(lines)-c.lines, 0):], nil)); err != nil || !c.Follow {
-		return err
-	}
-	running, ended := context.WithCancel(s.CommandContext())
-	defer ended()
-	if !out.Until.IsZero() {
-		defer time.AfterFunc(time.Until(out.Until), ended).Stop()
-	}
-	go func() {
-		for ; running.Err() == nil && c.Project == ""; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
-			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: name, Condition: session.VMStopped}); err == nil {
-				ended()
-			}
+
+	if lines, err := strconv.Atoi(c.Tail); err == nil {
+		if lines >= 0 { // as in Docker, a negative number means all
+			c.tailLines = lines
 		}
-	}()
-	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
-	if running.Err() == nil || s.CommandContext().Err() != nil {
-		return cmp.Or(s.CommandContext().Err(), err)
+		return nil
 	}
-	if err := copyLog(s.CommandContext(), s, out, req); connect.CodeOf(err) != connect.CodeNotFound { // the last output
+
+	if err := c.tailBytes.UnmarshalText([]byte(c.Tail)); err != nil || c.tailBytes == 0 {
+		return failure.Usagef("--tail %s: want a number of lines, a size such as 4KiB, or all", c.Tail)
+	}
+	return nil
+}
+
+// readsStoredBytes reports whether the log is read as its host stores it: with the marks of starts, and without times.
+func (c *LogsCmd) readsStoredBytes() bool { return c.Build || c.Starts || c.tailBytes > 0 }
+
+// show prints the log of one VM.
+func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer) error {
+	req := &blixardv1.StreamVMLogsRequest{
+		Name: name, Build: c.Build, TailBytes: uint64(c.tailBytes), Timestamps: !c.readsStoredBytes(), MarkStderr: true,
+	}
+	out := &docker.LogWriter{
+		Stdout: stdout, Stderr: stderr, Timestamps: c.Timestamps, Since: c.since, Until: c.until, LacksTimes: !req.Timestamps,
+	}
+
+	var log bytes.Buffer // a host keeps only some MiB of a log
+	err := copyLog(s.Context(), s, &log, req)
+	hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition
+	switch {
+	case hasNoLog && !c.Build && wasNeverStarted(s, name):
+		return nil
+	case hasNoLog && c.Follow: // the host waits for the first output
+		return c.follow(s, out, req)
+	case err != nil:
+		return err
+	}
+
+	lines := slices.Collect(bytes.Lines(log.Bytes()))
+	firstShown := max(len(lines)-c.tailLines, 0)
+	out.Skip(bytes.Join(lines[:firstShown], nil))
+	if _, err := out.Write(bytes.Join(lines[firstShown:], nil)); err != nil {
+		return err
+	}
+
+	if !c.Follow {
+		return nil
+	}
+	return c.follow(s, out, req)
+}
+
+// follow prints new output from the position of a request. The cluster ends the stream when the build has
+// ended or the VM is deleted; the command ends it earlier at --until, or when the VM has ended.
+func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.StreamVMLogsRequest) error {
+	following, stop := context.WithCancel(s.CommandContext())
+	defer stop()
+	if !c.until.IsZero() {
+		defer time.AfterFunc(time.Until(c.until), stop).Stop()
+	}
+	if endsWithVM := c.Project == "" && !c.Build && !c.Starts; endsWithVM {
+		go func() {
+			awaitEnd(following, s, c.Name)
+			stop()
+		}()
+	}
+
+	err := s.FollowLogs(following, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
+	if interrupted := s.CommandContext().Err(); interrupted != nil {
+		return interrupted
+	}
+	if following.Err() == nil {
+		return err
+	}
+
+	// The command has ended the stream, so the last output may not have arrived.
+	if err := copyLog(s.CommandContext(), s, out, req); connect.CodeOf(err) != connect.CodeNotFound {
 		return err
 	}
 	return nil
+}
+
+// awaitEnd returns when a VM has ended, or ctx has.
+func awaitEnd(ctx context.Context, s *session.Session, name string) {
+	for ; ctx.Err() == nil; time.Sleep(time.Second) {
+		if _, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: name, Condition: session.VMStopped}); err != nil {
+			continue // WaitVM fails at once for a VM that always restarts
+		}
+
+		// A move also stops a VM, and its log then continues on the next host.
+		vm, err := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
+		if docker.HasEnded(vm) || connect.CodeOf(err) == connect.CodeNotFound {
+			return
+		}
+	}
 }
 
 func wasNeverStarted(s *session.Session, name string) bool {
@@ -111,30 +188,5 @@ func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv
 func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1.StreamVMLogsResponse) error {
 	req.Position = cmp.Or(m.Position, req.Position)
 	_, err := w.Write(m.Data)
-	return err
-}
-
-type consoleLogCmd struct {
-	Name   string         `arg:"" help:"Name of the VM." predictor:"vm"`
-	Follow bool           `short:"f" help:"Show new output as it arrives."`
-	Tail   specfile.Bytes `placeholder:"SIZE" help:"Amount to show from the end, such as 4KiB (default: all)."`
-	Build  bool           `help:"Show the log of the newest build."`
-}
-
-func (c *consoleLogCmd) Run(s *session.Session) error {
-	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: uint64(c.Tail), Build: c.Build}
-	if c.Follow {
-		return followLogs(s.CommandContext(), s, req)
-	}
-	return copyLog(s.Context(), s, output.FilterEscapes(s.Out, output.ColorEscapes), req)
-}
-
-// followLogs prints a log until it ends, or ctx does.
-func followLogs(ctx context.Context, s *session.Session, req *blixardv1.StreamVMLogsRequest) error {
-	out := output.FilterEscapes(s.Out, output.ColorEscapes)
-	err := s.FollowLogs(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
-	if ctx.Err() != nil {
-		return errors.Join(ctx.Err(), err)
-	}
 	return err
 }

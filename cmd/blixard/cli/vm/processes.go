@@ -19,7 +19,7 @@ type ProcessesCmd struct {
 }
 
 func (*ProcessesCmd) Help() string {
-	return "'blixard vm top' shows what VMs use of their hosts."
+	return "'blixard stats' shows what VMs use of their hosts."
 }
 
 func (c *ProcessesCmd) Run(s *session.Session) error {

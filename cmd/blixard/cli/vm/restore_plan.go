@@ -127,7 +127,7 @@ func (c *restoreCmd) nameVolume(s *session.Session, p *restorePlan, d *blixardv1
 func restoredSpec(h *blixardv1.VMBackup, volumes []string) *blixardv1.VMSpec {
 	spec := proto.CloneOf(h.GetSpec())
 	if len(spec.Interfaces) == 0 { // a backup has the effective spec
-		spec.Interfaces = parseInterfaces([]string{noNetwork})
+		spec.Interfaces = []*blixardv1.Interface{newInterface(noNetwork)}
 	}
 	mounts := map[string]*blixardv1.VolumeMount{}
 	for _, d := range spec.GetBoot().GetDisks() {

@@ -5,17 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"os"
 	"os/signal"
-	"path"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -24,7 +23,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
 // RunCmd is 'blixard run'.
@@ -35,34 +33,17 @@ type RunCmd struct {
 	Attach   []string `short:"a" enum:"stdin,stdout,stderr,STDIN,STDOUT,STDERR" placeholder:"STREAM" help:"Connect only stdin, stdout or stderr. Repeatable."`
 	SigProxy bool     `default:"true" help:"Send signals to the program (default true)."`
 	Name     string   `placeholder:"NAME" help:"Name of the VM (default: two random words)."`
-	Rm       bool     `help:"Delete the VM when its program ends."`
-	ProgramFlags
-	GuestFlags
-	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
-	Publish    []string          `short:"p" sep:"none" placeholder:"[[ADDRESS:]HOST:]GUEST[/udp]" help:"Port or range to publish. Repeatable."`
-	Volume     []string          `short:"v" sep:"none" placeholder:"[NAME:]/PATH[:ro]" help:"Mount a volume, or a local file or directory. Repeatable."`
-	Secret     []string          `sep:"none" placeholder:"NAME[,OPTIONS]" help:"${run_secret_help}" predictor:"secret"`
-	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
-	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
-	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
-	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"${run_pull_help}"`
-	Restart    string            `default:"no" placeholder:"POLICY" help:"${run_restart_help}"`
-	Network    []string          `aliases:"net" sep:"none" placeholder:"NAME" help:"Network or none (default: default). Repeatable." predictor:"network"`
-	Alias      []string          `name:"network-alias" aliases:"net-alias" placeholder:"NAME" help:"Additional name of the VM in its networks. Repeatable."`
-	Label      []string          `short:"l" sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the VM. Repeatable."`
-	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
-	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH."`
-	Copies     *uint32           `placeholder:"N" help:"Number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's)."`
-	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
-	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
-	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
-	Template   string            `placeholder:"WHEN" help:"Start from a template of the host: auto, or off to boot the kernel (default auto)."`
-	DockerFlags
 
-	localMounts []localMount
+	Interactive bool   `short:"i" help:"Send standard input to the program."`
+	Cidfile     string `placeholder:"FILE" help:"Write the name of the VM to a new file." predictor:"file"`
+	Quiet       bool   `short:"q" help:"Show no progress."`
+
+	SpecFlags
 }
 
 func (*RunCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+
+const dockerDefaults = "As in Docker, the defaults are --restart no and --stop-timeout 10."
 
 func (*RunCmd) Help() string {
 	return `Examples:
@@ -71,7 +52,7 @@ func (*RunCmd) Help() string {
   blixard run -d --name web -p 8080:80 nginx
   blixard run --rm -v data:/data debian:12 ls /data
 
-` + programExitCodes
+` + dockerDefaults + "\n\n" + programExitCodes
 }
 
 func (*RunCmd) RunsProgram() {}
@@ -81,11 +62,11 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 		return docker.Misuse{Failure: failure.Usagef("--attach can't be combined with --detach")}
 	}
 	if !c.Detach {
-		if err := c.checkInput(t); err != nil {
+		if err := c.checkInput(t, c.Interactive); err != nil {
 			return err
 		}
 	}
-	s, vm, err := c.prepareAndCreate(t, open, false)
+	s, vm, err := c.prepareAndCreate(open, false)
 	if err != nil {
 		return err
 	}
@@ -118,13 +99,13 @@ func (c *RunCmd) streams() streams {
 // CreateCmd is 'blixard create'.
 type CreateCmd struct{ RunCmd }
 
-func (*CreateCmd) Help() string { return "'blixard start' starts the VM." }
+func (*CreateCmd) Help() string { return "'blixard start' starts the VM. " + dockerDefaults }
 
-func (c *CreateCmd) Run(t *output.Terminal, open session.Opener) error {
+func (c *CreateCmd) Run(open session.Opener) error {
 	if c.Detach || len(c.Attach) > 0 || !c.SigProxy {
 		return failure.Usagef("--detach, --attach and --sig-proxy require 'blixard run'")
 	}
-	s, vm, err := c.prepareAndCreate(t, open, true)
+	s, vm, err := c.prepareAndCreate(open, true)
 	if err != nil {
 		return err
 	}
@@ -134,8 +115,8 @@ func (c *CreateCmd) Run(t *output.Terminal, open session.Opener) error {
 
 // prepareAndCreate pulls the image and creates the VM. Unless the VM stays stopped, its boot is awaited.
 // A failure leaves neither the VM nor a new volume.
-func (c *RunCmd) prepareAndCreate(t *output.Terminal, open session.Opener, stopped bool) (s *session.Session, vm *blixardv1.VM, err error) {
-	d, err := c.draftVM(t)
+func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (s *session.Session, vm *blixardv1.VM, err error) {
+	d, err := c.draftVM()
 	if err != nil {
 		return nil, nil, err // before open, which may start a local cluster
 	}
@@ -143,9 +124,13 @@ func (c *RunCmd) prepareAndCreate(t *output.Terminal, open session.Opener, stopp
 		return nil, nil, err
 	}
 	s.Quiet = c.Quiet
-	if err := c.completeDraft(s, d); err != nil {
+	if err := c.complete(s, d, false); err != nil {
 		return nil, nil, err
 	}
+	if err := d.ResolveImages(s); err != nil {
+		return nil, nil, err
+	}
+
 	var made creation
 	if err = c.createVM(s, d, stopped, &made); err == nil && c.Cidfile != "" {
 		err = writeNewFile(c.Cidfile, made.vm.Name)
@@ -161,111 +146,27 @@ func (c *RunCmd) prepareAndCreate(t *output.Terminal, open session.Opener, stopp
 	return s, vm, err
 }
 
-// draftVM returns the VM that the flags describe.
-func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
-	if err := c.translateFlags(); err != nil {
-		return nil, err
+// draftVM returns the VM that the command line describes, with Docker's defaults.
+func (c *RunCmd) draftVM() (*draft.VM, error) {
+	if _, err := os.Lstat(c.Cidfile); err == nil {
+		return nil, failure.Usagef("--cidfile %s: the file exists", c.Cidfile)
 	}
-	image, err := c.containerImage()
-	if err != nil {
-		return nil, err
-	}
-	restart := cmp.Or(map[string]string{"no": "never", "": "never", "unless-stopped": "always"}[c.Restart], c.Restart)
-	switch {
-	case c.Rm && restart != "never":
-		return nil, failure.Usagef("--rm can't be combined with --restart %s", c.Restart)
-	case !(c.Cpus >= 0 && c.Cpus <= 256):
-		return nil, failure.Usagef("--cpus %v: want 1 to 256", c.Cpus)
-	}
-	d := draft.New(cmp.Or(c.Name, randomName()))
-	d.Spec = &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
-		CpuShares: c.CPUShares,
-	}
-	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Alias: c.Alias, Require: c.Require, Template: c.Template,
-		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies, Secret: c.Secret}
-	if c.Rm && len(c.Volume)+len(c.VolumesFrom) == 0 && (c.Copies == nil || *c.Copies == 1) {
-		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
-	}
-	if err := cmp.Or(flags.applyFlags(d, "--restart", restart), c.applyGuestFlags(d.Spec)); err != nil {
-		return nil, err
-	}
-	for i, text := range c.Volume {
-		mount, err := parseVolumeFlag(text)
-		if err != nil {
-			return nil, err
-		}
-		if mount.Volume == "" {
-			image.Volumes = append(image.Volumes, mount.MountPoint)
-			continue
-		}
-		if isLocalPath(mount.Volume) {
-			local, err := newLocalMount(mount.Volume, mount.MountPoint, mount.ReadOnly)
-			if err != nil {
-				return nil, err
-			}
-			c.localMounts = append(c.localMounts, local)
-			continue
-		}
-		mount.Disk = fmt.Sprintf("mount-%d", i) // the name of a volume may be too long for a serial
-		d.Spec.Volumes = append(d.Spec.Volumes, mount)
-	}
-	if err := c.applyDockerFlags(d); err != nil {
-		return nil, err
-	}
-	return d, d.Validate()
-}
 
-func (c *RunCmd) containerImage() (image *blixardv1.ContainerImage, err error) {
-	image = &blixardv1.ContainerImage{WorkingDir: c.Workdir, User: c.User, SizeBytes: uint64(c.Size),
-		Terminal: c.TTY, KeepInput: c.Detach && c.Interactive, StopSignal: c.StopSignal}
+	image := &blixardv1.ContainerImage{KeepInput: c.Detach && c.Interactive}
 	image.Reference, image.Args = splitCommand(c.Words)
-	switch {
-	case c.Entrypoint == nil:
-	case *c.Entrypoint != "":
-		image.Entrypoint = []string{*c.Entrypoint}
-	case len(image.Args) == 0:
-		return nil, failure.Usagef("an empty --entrypoint requires a command")
-	default:
-		image.Entrypoint, image.Args = image.Args, nil
-	}
-	image.Env, err = c.readEnv()
-	return image, err
-}
 
-// parseVolumeFlag parses [NAME:]/PATH[:OPTIONS]. An unnamed volume has an empty name.
-func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
-	name, rest, named := strings.Cut(text, ":")
-	if !named {
-		name, rest = "", text
-	}
-	target, options, _ := strings.Cut(rest, ":")
-	readOnly, noCopy, err := parseMountOptions(text, options, !isLocalPath(name))
-	switch {
-	case err != nil:
+	d := draft.New(cmp.Or(c.Name, randomName()))
+	d.Spec.Source = &blixardv1.VMSpec_Image{Image: image}
+	d.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	d.Spec.StopGrace = durationpb.New(10 * time.Second)
+
+	if err := c.apply(d); err != nil {
 		return nil, err
-	case !strings.HasPrefix(target, "/") || named && name == "":
-		return nil, failure.Usagef("--volume %s: want /PATH, NAME:/PATH or NAME:/PATH:ro", text)
 	}
-	return &blixardv1.VolumeMount{Volume: name, MountPoint: path.Clean(target), ReadOnly: readOnly, NoCopy: noCopy}, nil
-}
-
-// parseMountOptions parses the last part of the value of --volume.
-func parseMountOptions(flag, options string, isVolume bool) (readOnly, noCopy bool, _ error) {
-	for option := range strings.SplitSeq(options, ",") {
-		switch option {
-		case "ro":
-			readOnly = true
-		case "nocopy":
-			if noCopy = true; !isVolume {
-				return false, false, failure.Usagef("--volume %s: nocopy is only for volumes with a name", flag)
-			}
-		case "", "rw", "z", "Z", "cached", "delegated", "consistent", "private", "rprivate": // each mount of a VM has these properties
-		default:
-			return false, false, failure.Usagef("--volume %s: the option %q is not supported: want ro, rw or nocopy", flag, option)
-		}
+	if d.Spec.GetImage() == nil {
+		return nil, failure.Usagef("--set can't remove the image; 'blixard vm create' creates other kinds of VMs")
 	}
-	return readOnly, noCopy, nil
+	return d, validateEarly(d)
 }
 
 // showDetached prints the name of a VM, and what happens when its host is lost.
@@ -364,4 +265,13 @@ func randomName() string {
 	adjectives := strings.Fields("amber bold brave bright brisk calm clever cosy eager fair gentle glad happy jolly keen kind")
 	animals := strings.Fields("badger beaver bison crane falcon finch fox hare heron ibex lynx marten moose otter owl puffin raven seal walrus wren")
 	return adjectives[rand.N(len(adjectives))] + "-" + animals[rand.N(len(animals))]
+}
+
+func writeNewFile(name, content string) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(content)
+	return cmp.Or(err, f.Close())
 }

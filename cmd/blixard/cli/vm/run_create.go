@@ -22,18 +22,28 @@ type creation struct {
 	volumes []*blixardv1.Volume
 }
 
-// createVM creates a VM and its missing volumes.
-func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *creation) error {
-	for _, mount := range d.Spec.Volumes {
-		v, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
-			Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes},
-		})
-		if err == nil {
-			made.volumes = append(made.volumes, v)
-		} else if connect.CodeOf(err) != connect.CodeAlreadyExists {
+// createVolumes creates the missing volumes that a draft mounts.
+func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
+	for _, name := range mountedVolumes(d) {
+		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}}
+		volume, err := s.API.Volume.CreateVolume(s.Context(), request)
+		if connect.CodeOf(err) == connect.CodeAlreadyExists {
+			continue
+		}
+		if err != nil {
 			return err
 		}
+		c.volumes = append(c.volumes, volume)
 	}
+	return nil
+}
+
+// createVM creates a VM and its missing volumes.
+func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *creation) error {
+	if err := made.createVolumes(s, d); err != nil {
+		return err
+	}
+
 	for try := 2; ; try++ {
 		err := s.RunChange(func(id string) error {
 			request := createRequest(id, d)
@@ -177,7 +187,7 @@ func adviseUpdate(name, advice string) string {
 	with := func(flag string) string { return " with 'blixard vm update " + name + " " + flag + "'" }
 	return strings.NewReplacer(
 		"a smaller --memory", "less memory"+with("--memory SIZE"),
-		"fewer --cpus", "fewer vCPUs"+with("--vcpus N"),
+		"fewer --cpus", "fewer vCPUs"+with("--cpus N"),
 		"a smaller --size", "a new VM with 'blixard create --size SIZE IMAGE'",
 		"another port", "another port"+with("-p HOST:GUEST"),
 		"change --require", "change the labels"+with("--require KEY=VALUE"),

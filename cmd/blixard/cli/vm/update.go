@@ -21,16 +21,21 @@ import (
 
 type updateCmd struct {
 	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
-	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
+	Argv []string `arg:"" optional:"" help:"With --image or --process: the program and its arguments, after --."`
 
 	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${update_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
-	Restart      bool     `help:"Restart the VM when the new spec is built."`
-	Pull         bool     `help:"Pull the container image, and change to it if its tag has moved."`
+	Now          bool     `help:"Restart the VM as soon as the new spec is ready."`
+	DetachVolume []string `sep:"none" placeholder:"NAME" help:"Volume to detach. Repeatable." predictor:"volume"`
 
+	SourceFlags `group:"What the VM runs:"`
 	SpecFlags
-	RestartPolicy string   `placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never."`
-	Detach        []string `sep:"none" placeholder:"VOLUME" help:"Volume to detach. Repeatable." predictor:"volume"`
+}
+
+func (*updateCmd) Help() string {
+	return "A missing flag leaves its field unchanged. Variables, labels, volumes and disks are added to those of the VM. " +
+		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
+		"--pull always follows a tag that has moved."
 }
 
 func (c *updateCmd) Run(s *session.Session) error {
@@ -39,8 +44,9 @@ func (c *updateCmd) Run(s *session.Session) error {
 		return err
 	}
 	if drafts != nil {
-		return updateAll(s, drafts, c)
+		return c.updateAll(s, drafts)
 	}
+
 	vm, err := s.GetVM(c.Name)
 	if err != nil {
 		return err
@@ -49,17 +55,21 @@ func (c *updateCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return updateAll(s, []*draft.VM{d}, c)
+	if err := c.completeUpdate(s, d); err != nil {
+		return err
+	}
+	return withVolumes(s, d, c.ValidateOnly, func() error { return c.updateAll(s, []*draft.VM{d}) })
 }
 
 // readDrafts returns the specs in the files of -f, or nil if flags describe the change.
 func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
-	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Restart: c.Restart, Pull: c.Pull}
+	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Now: c.Now}
+	how.Pull = c.Pull
 	same := reflect.DeepEqual(how, *c)
 	switch {
 	case len(c.File) == 0 && c.Name == "":
 		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
-	case len(c.File) == 0 && same && !c.Pull:
+	case len(c.File) == 0 && same && c.Pull == nil:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
 			Next: fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
 	case len(c.File) == 0:
@@ -86,45 +96,31 @@ func draftNames(drafts []*draft.VM) string {
 // draftFromFlags returns the current spec of a VM with the flags applied.
 func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	d := draft.Of(vm)
-	if err := c.SpecFlags.applyFlags(d, "--restart-policy", c.RestartPolicy); err != nil {
-		return nil, err
-	}
 	if err := c.detachVolumes(d); err != nil {
 		return nil, err
 	}
-	keepsData := len(c.Disk)+len(c.Volume)+len(c.Share) > 0 || d.Spec.Copies > 1
-	if keepsData && d.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && c.OnHostLoss == "" {
-		// Reset the policy to its default: the old one could lose the data of the new disk, share or copy.
-		d.Spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
-	}
-	err := c.SpecFlags.applySource(d, c.Argv)
-	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
-		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
-	}
-	if err != nil {
+	if err := c.applySource(d, c.Argv); err != nil {
 		return nil, err
 	}
-	return d, c.setFields(d)
+	return d, c.apply(d)
 }
 
-func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
+func (c *updateCmd) updateAll(s *session.Session, drafts []*draft.VM) error {
 	byName, names, err := draftsByName(drafts)
 	if err != nil {
 		return err
 	}
-	prepare := func(name string) error {
-		if err := draft.Prepare(s, byName[name]); err != nil {
-			return err
-		}
-		return c.provideImage(s, byName[name])
-	}
+	prepare := func(name string) error { return c.prepare(s, byName[name]) }
 	update := func(id, name string) (*blixardv1.VM, error) {
-		return update(s, id, byName[name], c.ValidateOnly, c.Restart)
+		return update(s, id, byName[name], c.ValidateOnly, c.Now)
 	}
 	if c.ValidateOnly {
 		return validateVMs(s, "changed", names, prepare, update)
 	}
 	return s.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		if c.CPUShares != nil {
+			warnWithoutCPUWeights(s, vm)
+		}
 		if c.Copies == nil && vm.GetEffectiveSpec().GetCopies() == byName[vm.Name].Existing.GetEffectiveSpec().GetCopies() {
 			return upToDate(vm)
 		}
@@ -132,23 +128,31 @@ func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
 	})
 }
 
-// provideImage pulls the container image of a draft if the update needs that. --image follows the tag in the cluster.
-func (c *updateCmd) provideImage(s *session.Session, d *draft.VM) (err error) {
-	image := d.Spec.GetImage()
-	if image == nil && c.Pull {
-		return failure.Usagef("--pull requires a VM with a container image, and %s has none", d.Name)
+// completeUpdate completes the draft of an existing VM. With --image or --pull, the VM follows its tag in the cluster.
+func (c *updateCmd) completeUpdate(s *session.Session, d *draft.VM) error {
+	d.ResolveImage = c.Pull != nil || c.Image != ""
+	return c.complete(s, d, c.ValidateOnly)
+}
+
+// prepare uploads the files of a draft. The draft of a file also gets its VM and its image.
+func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
+	if err := draft.Prepare(s, d); err != nil {
+		return err
 	}
-	if err = d.Validate(); err == nil && d.Existing == nil {
-		d.Existing, err = s.GetVM(d.Name)
+	if err := d.Validate(); err != nil {
+		return err
 	}
-	switch d.ResolveImage = c.Pull || c.Image != ""; {
-	case err != nil || image == nil || c.ValidateOnly:
-	case c.Pull:
-		_, err = findImage(s, image, blixardv1.PullPolicy_PULL_POLICY_ALWAYS)
-	case d.ResolveImage || image.Reference != d.Existing.Spec.GetImage().GetReference():
-		_, err = findImage(s, image, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+	if len(c.File) == 0 {
+		return nil
 	}
-	return err
+
+	vm, err := s.GetVM(d.Name)
+	if err != nil {
+		return err
+	}
+	d.Existing = vm
+	d.Annotations = vm.Annotations // a file has none
+	return c.completeUpdate(s, d)
 }
 
 // reportWritableLayer tells the user if a change of a VM has replaced its writable layer.
@@ -164,19 +168,16 @@ func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
 	}
 }
 
-// update replaces the spec and the labels of a VM with those of a draft.
+// update replaces the spec, the labels and the annotations of a VM with those of a draft.
 func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
-	err := d.Validate()
-	if err == nil && d.Existing == nil {
-		d.Existing, err = s.GetVM(d.Name)
-	}
-	if err != nil {
+	if err := d.Validate(); err != nil {
 		return nil, err
 	}
+
 	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
 		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
-		Spec: d.Spec, Labels: d.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart,
-		ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
+		Spec: d.Spec, Labels: d.Labels, Annotations: d.Annotations, UpdateMask: []string{"spec", "labels", "annotations"},
+		ValidateOnly: validateOnly, Restart: restart, ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
 	if reportWritableLayer(s, d.Existing, r); err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
 		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n", d.Name, d.Spec.GetImage().GetReference())
 	}
@@ -216,16 +217,16 @@ type buildCmd struct {
 	Names    []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	Refresh  bool     `help:"Rebuild with the newest version of all flake inputs."`
 	Prebuild *uint32  `placeholder:"N" help:"Number of additional hosts that keep the build ready."`
-	Restart  bool     `help:"Restart the VMs with the new build."`
+	Now      bool     `help:"Restart the VMs with the new build."`
 }
 
 func (c *buildCmd) Run(s *session.Session) error {
-	if c.Restart && !c.Refresh {
-		return failure.Usagef("--restart needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
+	if c.Now && !c.Refresh {
+		return failure.Usagef("--now needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
 	}
 	return s.ChangeVMs("build", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
 		return s.API.VM.BuildVM(s.Context(), &blixardv1.BuildVMRequest{
-			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Restart})
+			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Now})
 	}, func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		if c.Prebuild != nil {
 			return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_PREBUILT)
@@ -234,9 +235,9 @@ func (c *buildCmd) Run(s *session.Session) error {
 	})
 }
 
-// detachVolumes removes the volumes of --detach from a spec.
+// detachVolumes removes the volumes of --detach-volume from a spec.
 func (c *updateCmd) detachVolumes(d *draft.VM) error {
-	for _, name := range c.Detach {
+	for _, name := range c.DetachVolume {
 		hasName, all := func(o *blixardv1.VolumeMount) bool { return o.Volume == name }, d.Existing.GetEffectiveSpec().GetVolumes()
 		if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
 			d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
@@ -244,7 +245,7 @@ func (c *updateCmd) detachVolumes(d *draft.VM) error {
 			d.DetachPaths = append(d.DetachPaths, all[i].MountPoint)
 			image.Volumes = slices.DeleteFunc(image.Volumes, func(path string) bool { return path == all[i].MountPoint })
 		} else {
-			return failure.Usagef("--detach %s: the VM has no such volume", name)
+			return failure.Usagef("--detach-volume %s: the VM has no such volume", name)
 		}
 	}
 	return nil

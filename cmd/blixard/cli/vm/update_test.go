@@ -80,7 +80,7 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 		{"--memory 1024", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1 << 30 }},
 		{"--memory 1.5GiB", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1536 << 20 }},
 		{"--priority 0 --prebuild 0", func(s *blixardv1.VMSpec) { s.Priority, s.Prebuild = 0, 0 }},
-		{"--restart --restart-policy never", func(s *blixardv1.VMSpec) { s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER }},
+		{"--now --restart no", func(s *blixardv1.VMSpec) { s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER }},
 		{"--on-update restart", func(s *blixardv1.VMSpec) { s.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_RESTART }},
 		{"--cmdline=", func(s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "" }},
 		{"--kernel new", func(s *blixardv1.VMSpec) { s.GetBoot().Kernel = &blixardv1.ImageRef{} }},
@@ -112,12 +112,12 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 		t.Errorf("--label: %v, %v", d, err)
 	}
 	for args, want := range map[string]string{
-		"web":                            "nothing to change",
-		"web --restart":                  "nothing to change",
-		"":                               "the name of the VM is missing",
-		"-f x --memory 1":                "-f replaces",
-		"web --restart never --memory 1": "--restart-policy sets the policy",
-		"web --env A=1":                  "--env is for --image and --process only",
+		"web":               "nothing to change",
+		"web --now":         "nothing to change",
+		"":                  "the name of the VM is missing",
+		"-f x --memory 1":   "-f replaces",
+		"web -v data:/data": "--volume with a path requires a container image",
+		"web --env A=1":     "--env requires a container image or a process",
 	} {
 		u := parseArgs(t, append([]string{"update"}, strings.Fields(args)...)...).Update
 		drafts, err := u.readDrafts(&output.Terminal{})

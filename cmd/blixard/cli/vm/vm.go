@@ -6,48 +6,44 @@ import (
 
 // Cmd is 'blixard vm'.
 type Cmd struct {
-	Create   createCmd     `cmd:"" help:"Create and start a VM."`
-	Get      getCmd        `cmd:"" help:"Show a VM."`
-	List     listCmd       `cmd:"" aliases:"ls" help:"List VMs."`
-	Start    StartCmd      `cmd:"" help:"Start stopped VMs."`
-	Stop     StopCmd       `cmd:"" help:"Shut down VMs. A VM that does not shut down is killed after its grace period."`
-	Restart  RestartCmd    `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
-	Pause    PauseCmd      `cmd:"" help:"Pause VMs."`
-	Resume   ResumeCmd     `cmd:"" help:"Resume paused VMs."`
-	Resize   resizeCmd     `cmd:"" help:"Change a VM's memory or CPUs."`
-	Migrate  migrateCmd    `cmd:"" aliases:"move" help:"Move VMs to another host."`
-	Update   updateCmd     `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
-	Rollback rollbackCmd   `cmd:"" help:"Return a VM to an earlier spec."`
-	Unshare  unshareCmd    `cmd:"" help:"Stop a VM, copy its live shares into volumes, and start it again."`
-	Build    buildCmd      `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
-	History  historyCmd    `cmd:"" help:"Show earlier specs of a VM."`
-	Diff     diffCmd       `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
-	Key      keyCmd        `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
-	Clone    cloneCmd      `cmd:"" help:"Create a VM from a snapshot."`
-	Delete   deleteCmd     `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
-	Backup   backupCmd     `cmd:"" help:"Back up a VM to a file."`
-	Restore  restoreCmd    `cmd:"" help:"Restore a VM from a backup file."`
-	Logs     consoleLogCmd `cmd:"" help:"Show the console output of a VM, or its build log."`
-	Console  consoleCmd    `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
-	Top      topCmd        `cmd:"" help:"Show live resource usage of VMs."`
-	Run      RunCmd        `cmd:"" help:"Run a container image in a new VM."`
-	Exec     ExecCmd       `cmd:"" help:"Run a command in a VM."`
-	Attach   AttachCmd     `cmd:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
-	Copy     CopyCmd       `cmd:"" aliases:"cp" help:"Copy files to or from a VM."`
-	Explain  explainCmd    `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
-	Render   renderCmd     `cmd:"" help:"Write a VM's Nix flake to a directory (-o DIR). Works offline."`
+	Create   createCmd   `cmd:"" help:"Create and start a VM."`
+	Get      getCmd      `cmd:"" help:"Show a VM."`
+	List     listCmd     `cmd:"" aliases:"ls" help:"List VMs."`
+	Start    StartCmd    `cmd:"" help:"Start stopped VMs."`
+	Stop     StopCmd     `cmd:"" help:"Shut down VMs. A VM that does not shut down is killed after its grace period."`
+	Restart  RestartCmd  `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
+	Pause    PauseCmd    `cmd:"" help:"Pause VMs."`
+	Resume   ResumeCmd   `cmd:"" help:"Resume paused VMs."`
+	Resize   resizeCmd   `cmd:"" help:"Change a VM's memory or CPUs."`
+	Migrate  migrateCmd  `cmd:"" aliases:"move" help:"Move VMs to another host."`
+	Update   updateCmd   `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
+	Rollback rollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`
+	Unshare  unshareCmd  `cmd:"" help:"Stop a VM, copy its live shares into volumes, and start it again."`
+	Build    buildCmd    `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
+	History  historyCmd  `cmd:"" help:"Show earlier specs of a VM."`
+	Diff     diffCmd     `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
+	Key      keyCmd      `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
+	Clone    cloneCmd    `cmd:"" help:"Create a VM from a snapshot."`
+	Delete   deleteCmd   `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
+	Backup   backupCmd   `cmd:"" help:"Back up a VM to a file."`
+	Restore  restoreCmd  `cmd:"" help:"Restore a VM from a backup file."`
+	Console  consoleCmd  `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
+	Run      RunCmd      `cmd:"" help:"Run a container image in a new VM."`
+	Exec     ExecCmd     `cmd:"" help:"Run a command in a VM."`
+	Attach   AttachCmd   `cmd:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	Copy     CopyCmd     `cmd:"" aliases:"cp" help:"Copy files to or from a VM."`
+	Explain  explainCmd  `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
+	Render   renderCmd   `cmd:"" help:"Write a VM's Nix flake to a directory (-o DIR). Works offline."`
 }
 
 // LongHelp has the help texts that don't fit in the line of their flag.
 var LongHelp = kong.Vars{
-	"create_file_help":      "YAML file with one or more VM specs, or - for standard input. Repeatable.",
-	"update_file_help":      "YAML file with complete new specs, or - for standard input. Repeatable.",
-	"spec_flake_help":       "Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach.",
-	"spec_health_help":      "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
-	"spec_share_help":       "Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable.",
-	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
-	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
-	"run_secret_help":       "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
-	"run_restart_help":      "Restart the program after its end: no, on-failure[:COUNT] or always (default no).",
-	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm; see --copies).",
+	"create_file_help":       "YAML file with one or more VM specs, or - for standard input. Repeatable.",
+	"update_file_help":       "YAML file with complete new specs, or - for standard input. Repeatable.",
+	"spec_flake_help":        "Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach.",
+	"spec_health_help":       "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
+	"spec_volume_help":       "Mount a volume, or a local file or directory. With --kernel, NAME[:ro] attaches a volume as a disk. Repeatable.",
+	"spec_set_help":          "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
+	"spec_secret_help":       "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
+	"spec_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default: wait if it keeps data; see --copies).",
 }

@@ -26,7 +26,7 @@ func StatusNotes(v *blixardv1.VM) []string {
 	}
 	if isCrashLooping(v) {
 		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; "+
-			"the delay before each restart grows (blixard vm logs %s)",
+			"the delay before each restart grows (blixard logs %s)",
 			st.GetFailureCount(), lastEnd(st), v.GetName()))
 	}
 	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
@@ -38,7 +38,7 @@ func StatusNotes(v *blixardv1.VM) []string {
 	}
 	note := st.GetReason() + ": " + output.FirstLine(st.GetMessage())
 	if st.GetReason() == "BuildFailed" && UsesNix(v) {
-		note += " (blixard vm logs --build " + v.GetName() + ")"
+		note += " (blixard logs --build " + v.GetName() + ")"
 	}
 	if st.GetReason() == outOfMemory {
 		note += " (blixard vm resize " + v.GetName() + " --memory SIZE)"
@@ -169,7 +169,7 @@ func buildNotes(v *blixardv1.VM) (notes []string) {
 	case gen <= 1 || runs == 0 || runs >= gen || !ShouldRun(v):
 	case build.GetMessage() != "":
 		note("Spec generation %d could not be built; the VM runs with generation %d: %s", gen, runs, output.FirstLine(build.GetMessage()))
-		note("'blixard vm logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
+		note("'blixard logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
 	case !isBuilt(v):
 		note("Spec generation %d is being built; the VM runs with generation %d until then", gen, runs)
 	case st.GetRestartPending():

@@ -13,15 +13,15 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-type nodeTopCmd struct {
+type nodeStatsCmd struct {
 	Names    []string      `arg:"" optional:"" name:"name" help:"Only these nodes." predictor:"node"`
 	Interval time.Duration `default:"2s" placeholder:"2s" help:"Time between updates."`
-	Once     bool          `help:"Print once and exit."`
+	NoStream bool          `help:"Print once and exit."`
 }
 
-func (c *nodeTopCmd) Run(s *session.Session) error {
+func (c *nodeStatsCmd) Run(s *session.Session) error {
 	var nodes []*blixardv1.Node
-	return session.Top(s, c.Interval, c.Once, func() (*blixardv1.ListVMStatsResponse, error) {
+	return session.ShowStats(s, c.Interval, c.NoStream, func() (*blixardv1.ListVMStatsResponse, error) {
 		r, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 			return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
 		})
@@ -48,11 +48,11 @@ func (c *nodeTopCmd) Run(s *session.Session) error {
 			return !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == v.GetNode() })
 		})
 		return stats, nil
-	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return nodeTopTable(nodes, last, now) })
+	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return nodeStatsTable(nodes, last, now) })
 }
 
-// nodeTopTable sums the usage of the VMs on each host.
-func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) output.Table {
+// nodeStatsTable sums the usage of the VMs on each host.
+func nodeStatsTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) output.Table {
 	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v

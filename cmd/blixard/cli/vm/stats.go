@@ -16,21 +16,22 @@ import (
 // Hosts report the usage of VMs as cumulative counters, so a rate is the difference between two
 // samples.
 
-type topCmd struct {
+// StatsCmd is 'blixard stats'.
+type StatsCmd struct {
 	Names    []string      `arg:"" optional:"" name:"name" help:"Only these VMs." predictor:"vm"`
 	Interval time.Duration `default:"2s" placeholder:"2s" help:"Time between updates."`
 	Sort     string        `enum:"name,cpu,memory" default:"name" placeholder:"WHAT" help:"Sort by name, cpu or memory (default name)."`
-	Once     bool          `help:"Print once and exit."`
+	NoStream bool          `help:"Print once and exit."`
 }
 
-func (c *topCmd) Run(s *session.Session) error {
-	return session.Top(s, c.Interval, c.Once, func() (*blixardv1.ListVMStatsResponse, error) {
+func (c *StatsCmd) Run(s *session.Session) error {
+	return session.ShowStats(s, c.Interval, c.NoStream, func() (*blixardv1.ListVMStatsResponse, error) {
 		return s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
-	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return topTable(last, now, c.Sort) })
+	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return statsTable(last, now, c.Sort) })
 }
 
-// topTable lists the usage of each VM between two samples. before may be nil.
-func topTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) output.Table {
+// statsTable lists the usage of each VM between two samples. before may be nil.
+func statsTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) output.Table {
 	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v

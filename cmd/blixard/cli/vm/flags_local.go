@@ -65,9 +65,9 @@ func newLocalMount(source, target string, readOnly bool) (localMount, error) {
 // otherwise become volumes.
 func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error {
 	var files []*blixardv1.MountedFiles
-	for i, m := range mounts {
+	for _, m := range mounts {
 		if !m.readOnly {
-			share := &blixardv1.Share{Tag: fmt.Sprint("local-", i), Source: m.source, MountPoint: m.target, User: strconv.Itoa(os.Geteuid())}
+			share := &blixardv1.Share{Tag: unusedName(d, "local-"), Source: m.source, MountPoint: m.target, User: strconv.Itoa(os.Geteuid())}
 			why, err := draft.WhyNotShared(s, d, share)
 			if err == nil && why == "" {
 				d.Spec.Shares = append(d.Spec.Shares, share)
@@ -85,18 +85,26 @@ func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error 
 		docker.RecordSource(d.Annotations, m.target, m.source)
 	}
 	d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files...)
-	return d.ResolveImages(s)
+	return nil
+}
+
+// removeLocalMount removes the share or the uploaded files at a path, so that an update can replace them.
+func removeLocalMount(d *draft.VM, target string) {
+	image := d.Spec.GetImage()
+	image.Files = slices.DeleteFunc(image.Files, func(files *blixardv1.MountedFiles) bool { return files.MountPoint == target })
+	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, func(share *blixardv1.Share) bool { return share.MountPoint == target })
 }
 
 // addLocalMountsOf adds the shares and mounted files of another VM, at the paths where a draft has no mount.
-func (c *RunCmd) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly bool) {
+func (f *SpecFlags) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly bool) {
 	isFree := func(path string) bool {
 		return path != "" && !slices.ContainsFunc(d.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }) &&
-			!slices.ContainsFunc(c.localMounts, func(m localMount) bool { return m.target == path })
+			!slices.ContainsFunc(f.localMounts, func(m localMount) bool { return m.target == path })
 	}
 	for _, share := range other.Spec.Shares {
 		if isFree(share.MountPoint) {
-			share.Tag, share.ReadOnly = fmt.Sprint("other-", len(d.Spec.Shares)), share.ReadOnly || readOnly
+			share.Tag = unusedName(d, "other-")
+			share.ReadOnly = share.ReadOnly || readOnly
 			d.Spec.Shares = append(d.Spec.Shares, share)
 		}
 	}
@@ -131,6 +139,10 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 		return err
 	}
 	fmt.Fprintf(s.Err, "%s can't be shared: %s.\n%s\n", m.source, why, fmt.Sprintf(outcome, name))
+
+	if old := findMount(d.Spec.Volumes, name); old.GetMountPoint() == m.target { // an update has repeated the flag
+		return nil
+	}
 	d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: m.target})
 	return nil
 }

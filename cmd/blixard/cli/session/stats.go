@@ -10,8 +10,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// Top shows the usage between two samples, once or until the user interrupts it.
-func Top[T proto.Message](s *Session, interval time.Duration, once bool, sample func() (T, error), show func(last, now T) output.Table) error {
+// ShowStats shows the usage between two samples, once or until the user interrupts it.
+func ShowStats[T proto.Message](s *Session, interval time.Duration, once bool, sample func() (T, error), show func(last, now T) output.Table) error {
 	if interval < 100*time.Millisecond || interval > time.Hour {
 		return failure.Usagef("--interval %s is out of range: want 100ms to 1h", interval)
 	}

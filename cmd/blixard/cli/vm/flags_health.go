@@ -1,0 +1,94 @@
+package vm
+
+import (
+	"cmp"
+	"net/url"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// HealthFlags are the part of [SpecFlags] for the health check.
+type HealthFlags struct {
+	Health              string         `placeholder:"PROBE" help:"${spec_health_help}"`
+	HealthCmd           string         `placeholder:"COMMAND" help:"Shell command that checks the health (default: that of the image)."`
+	HealthInterval      *time.Duration `placeholder:"TIME" help:"Time between health checks (default 30s; with --health 10s)."`
+	HealthTimeout       *time.Duration `placeholder:"TIME" help:"Time after which a health check fails (default 30s; with --health 5s)."`
+	HealthStartPeriod   *time.Duration `placeholder:"TIME" help:"Time after the start in which failures don't count (default 0s; with --health 30s)."`
+	HealthStartInterval *time.Duration `placeholder:"TIME" help:"Time between health commands in the start period (default 5s)."`
+	HealthRetries       *uint32        `placeholder:"N" help:"Failed checks in a row after which the VM is unhealthy (default 3)."`
+	NoHealthcheck       bool           `help:"Disable the health check, also that of the image."`
+}
+
+func (f *HealthFlags) applyHealth(d *draft.VM) error {
+	if f.NoHealthcheck {
+		if *f != (HealthFlags{NoHealthcheck: true}) {
+			return failure.Usagef("--no-healthcheck can't be combined with other --health flags")
+		}
+		d.Spec.Health = &blixardv1.Health{Probe: &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}}
+		return nil
+	}
+
+	health := cmp.Or(d.Spec.Health, &blixardv1.Health{})
+	switch {
+	case f.Health != "" && f.HealthCmd != "":
+		return failure.Usagef("--health-cmd can't be combined with --health")
+	case f.HealthCmd != "":
+		health.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/bin/sh", "-c", f.HealthCmd}}}
+	case f.Health != "":
+		if err := setProbe(health, f.Health); err != nil {
+			return err
+		}
+	}
+
+	setDuration(&health.Interval, f.HealthInterval)
+	setDuration(&health.Timeout, f.HealthTimeout)
+	setDuration(&health.StartPeriod, f.HealthStartPeriod)
+	setDuration(&health.StartInterval, f.HealthStartInterval)
+	draft.SetIfGiven(&health.UnhealthyThreshold, f.HealthRetries)
+
+	if proto.Size(health) > 0 {
+		d.Spec.Health = health
+	}
+	return nil
+}
+
+// tunesCheckOfImage reports whether the flags have set the timing of a check that must come from the container image.
+func (f *HealthFlags) tunesCheckOfImage(spec *blixardv1.VMSpec) bool {
+	lacksProbe := spec.Health != nil && spec.Health.Probe == nil
+	return lacksProbe && *f != HealthFlags{}
+}
+
+// setProbe parses the value of --health.
+func setProbe(h *blixardv1.Health, text string) error {
+	u, err := url.Parse(text)
+	if err != nil {
+		return failure.Usagef("--health %s: %v", text, err)
+	}
+
+	var port uint64
+	if u.Scheme == "tcp" || u.Scheme == "http" {
+		if port, err = strconv.ParseUint(cmp.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
+			return failure.Usagef("--health %s: want a port, as in %s://:8080", text, u.Scheme)
+		}
+	}
+
+	switch {
+	case text == "process":
+		h.Probe = &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}
+	case text == "agent":
+		h.Probe = &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}
+	case u.Scheme == "tcp" && u.Path == "":
+		h.Probe = &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: u.Hostname(), Port: uint32(port)}}
+	case u.Scheme == "http":
+		h.Probe = &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
+	default:
+		return failure.Usagef("--health %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
+	}
+	return nil
+}

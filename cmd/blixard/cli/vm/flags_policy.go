@@ -1,0 +1,116 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// PolicyFlags are the part of [SpecFlags] that decides when and where a VM runs.
+type PolicyFlags struct {
+	Restart     string            `placeholder:"POLICY" help:"Restart the VM after its end: no, on-failure[:COUNT] or always."`
+	Rm          *bool             `help:"Delete the VM when it ends."`
+	StopTimeout *stopTimeout      `placeholder:"TIME" help:"Time to shut down before the VM is killed, in seconds or such as 2m."`
+	OnUpdate    string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
+	OnHostLoss  string            `placeholder:"WHAT" help:"${spec_on_host_loss_help}"`
+	Lease       *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
+	Require     map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
+	Priority    *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
+}
+
+// stopTimeout is a duration. As in Docker, a number without a unit counts seconds.
+type stopTimeout time.Duration
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (t *stopTimeout) UnmarshalText(text []byte) error {
+	withUnit := string(text)
+	if _, err := strconv.Atoi(withUnit); err == nil {
+		withUnit += "s"
+	}
+	duration, err := time.ParseDuration(withUnit)
+	if err != nil || duration < 0 {
+		return fmt.Errorf("%q is neither a number of seconds nor a duration such as 2m", text)
+	}
+
+	*t = stopTimeout(max(duration, time.Millisecond)) // in a spec, 0 selects the default
+	return nil
+}
+
+func (f *SpecFlags) applyPolicies(d *draft.VM) error {
+	spec := d.Spec
+	spec.Require = mergeMaps(spec.Require, f.Require)
+	draft.SetIfGiven(&spec.Priority, f.Priority)
+	draft.SetIfGiven(&spec.DeleteAfterEnd, f.Rm)
+	setDuration(&spec.Lease, f.Lease)
+	setDuration(&spec.StopGrace, (*time.Duration)(f.StopTimeout))
+
+	return cmp.Or(
+		f.applyRestart(spec),
+		f.applyOnHostLoss(d),
+		draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate),
+	)
+}
+
+// dockerPolicies has the restart policies of a spec for Docker's names. A stopped VM always stays stopped.
+var dockerPolicies = map[string]string{"no": "never", "unless-stopped": "always"}
+
+// applyRestart applies --restart POLICY[:COUNT]. --rm implies the policy no.
+func (f *PolicyFlags) applyRestart(spec *blixardv1.VMSpec) error {
+	policy, count, hasCount := strings.Cut(f.Restart, ":")
+	policy = cmp.Or(dockerPolicies[policy], policy)
+	if hasCount && policy != "on-failure" {
+		return failure.Usagef("--restart %s: only on-failure has a count, as in on-failure:3", f.Restart)
+	}
+
+	if valueOf(f.Rm) {
+		policy = cmp.Or(policy, "never")
+		if policy != "never" {
+			return failure.Usagef("--rm can't be combined with --restart %s", f.Restart)
+		}
+	}
+	if policy == "" {
+		return nil
+	}
+
+	spec.MaxRestarts = 0
+	if hasCount {
+		n, err := strconv.ParseUint(count, 10, 32)
+		if err != nil {
+			return failure.Usagef("--restart %s: the count %q is not a number of restarts, as in on-failure:3", f.Restart, count)
+		}
+		spec.MaxRestarts = uint32(n)
+	}
+	return draft.EnumFlag(&spec.RestartPolicy, "--restart", policy)
+}
+
+func (f *SpecFlags) applyOnHostLoss(d *draft.VM) error {
+	spec := d.Spec
+	if f.OnHostLoss != "" {
+		return draft.EnumFlag(&spec.OnHostLoss, "--on-host-loss", f.OnHostLoss)
+	}
+
+	addsMounts := len(f.Volume)+len(f.VolumesFrom)+len(f.Share) > 0
+	addsDisks := len(spec.GetBoot().GetDisks()) > len(d.Existing.GetSpec().GetBoot().GetDisks())
+	endsRm := d.Existing.GetSpec().GetDeleteAfterEnd() && !spec.DeleteAfterEnd
+	hasNewData := addsMounts || addsDisks || endsRm
+	if hasNewData || spec.Copies > 1 {
+		// The policy replace was chosen before the VM had these data, and could lose them.
+		if spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+			spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+		}
+		return nil
+	}
+
+	// The writable layer is deleted with the VM anyway, so it is not worth the wait for a lost host.
+	isNewContainer := d.Existing == nil && spec.GetImage() != nil
+	if isNewContainer && spec.DeleteAfterEnd && len(f.Set) == 0 { // --set may add volumes
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	}
+	return nil
+}

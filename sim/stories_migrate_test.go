@@ -165,10 +165,10 @@ func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 		empties bool
 	}{
 		"called off": {func(s *story, from, _ *world.Machine) {
-			s.Do(&client.Operation{Verb: client.RestoreNode, Name: from.NodeName})
+			s.Do(&client.Operation{Verb: client.Uncordon, Name: from.NodeName})
 		}, false},
 		"called off, and its user wants it to stay": {func(s *story, from, _ *world.Machine) {
-			s.Do(&client.Operation{Verb: client.RestoreNode, Name: from.NodeName})
+			s.Do(&client.Operation{Verb: client.Uncordon, Name: from.NodeName})
 			s.Do(&client.Operation{Verb: client.CancelMigration, Name: "a"})
 		}, false},
 		"the target's daemon dies": {func(s *story, _, to *world.Machine) {

@@ -90,7 +90,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		}
 		return Operate
 	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration, *logv1.Command_SessionOp,
-		*logv1.Command_Cordon, *logv1.Command_Drain, *logv1.Command_RestoreNode:
+		*logv1.Command_Cordon, *logv1.Command_Drain:
 		return Operate
 	case *logv1.Command_CreateVm:
 		return editing(op.CreateVm.GetSpec())

@@ -243,7 +243,7 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 	for right, ops := range map[access.Right][]proto.Message{
 		access.Operate: {
 			&logv1.PowerOp{Name: "shares"}, &logv1.PauseOp{}, &logv1.MigrateVMOp{}, &logv1.CancelMigrationOp{}, &logv1.SessionOp{},
-			&logv1.CordonOp{}, &logv1.DrainOp{}, &logv1.RestoreNodeOp{},
+			&logv1.CordonOp{}, &logv1.DrainOp{},
 		},
 		access.Edit: {
 			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},

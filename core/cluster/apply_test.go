@@ -67,7 +67,7 @@ func (s *scene) randomStep(t *rapid.T) {
 		return true
 	})
 	released := ""
-	switch kind := rapid.SampledFrom([]string{"create", "create", "delete", "power", "report", "removed", "fence", "stale fence", "long fence", "off fence", "confirm off", "boot", "reboot", "suspect", "cordon", "drain", "drain", "restore", "add", "remove node", "lose node", "retry", "migrate", "migrate", "move", "move", "move", "move", "cancel", "switch", "switch"}).Draw(t, "kind"); kind {
+	switch kind := rapid.SampledFrom([]string{"create", "create", "delete", "power", "report", "removed", "fence", "stale fence", "long fence", "off fence", "confirm off", "boot", "reboot", "suspect", "cordon", "drain", "drain", "uncordon", "add", "remove node", "lose node", "retry", "migrate", "migrate", "move", "move", "move", "move", "cancel", "switch", "switch"}).Draw(t, "kind"); kind {
 	case "create":
 		policy := rapid.SampledFrom([]blixardv1.OnHostLoss{1, 2}).Draw(t, "policy")
 		cmd := createOp(name, rapid.Uint64Range(32, 2000).Draw(t, "memory"), policy)
@@ -134,8 +134,8 @@ func (s *scene) randomStep(t *rapid.T) {
 		s.request(&logv1.DrainOp{
 			Name: s.Node(node).Name, Parallel: parallel, StopLocal: rapid.Bool().Draw(t, "local"),
 		})
-	case "restore":
-		s.request(&logv1.RestoreNodeOp{Name: s.Node(node).Name})
+	case "uncordon":
+		s.request(&logv1.CordonOp{Name: s.Node(node).Name})
 	case "add":
 		if len(hosts) < 4 {
 			r := s.request(&logv1.AddNodeOp{

@@ -121,8 +121,6 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		resp = s.request(&logv1.DrainOp{
 			Name: name, Parallel: uint32(numberArg(td, "parallel", 0)), StopLocal: stringArg(td, "stop-local", "") != "",
 		})
-	case "restore":
-		resp = s.request(&logv1.RestoreNodeOp{Name: name})
 	case "moves": // the plan of a drain
 		out := ""
 		for _, m := range s.DrainMoves(stringArg(td, "stop-local", "") != "", s.nodesNamed(append([]string{name}, strings.FieldsFunc(stringArg(td, "also", ""), func(r rune) bool { return r == ',' })...))...) {

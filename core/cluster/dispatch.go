@@ -111,8 +111,6 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 		return tx.cordonNode(op.Cordon), true
 	case *logv1.Command_Drain:
 		return tx.startDrain(op.Drain), true
-	case *logv1.Command_RestoreNode:
-		return tx.restoreNode(op.RestoreNode), true
 	case *logv1.Command_HostBoot:
 		return tx.hostBoot(op.HostBoot), true
 	case *logv1.Command_HostReport:

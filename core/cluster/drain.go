@@ -92,24 +92,17 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	return nodeResponse(n)
 }
 
-// restoreNode ends a drain. Leaving VMs still leave, because the host may have removed them already.
+// endDrain uncordons a drained node. Leaving VMs still leave, because the host may have removed them already.
 // Held VMs start again regardless of their restart policy, because the drain stopped them.
-func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
-	old := tx.NodeByName(op.Name)
-	switch {
-	case old == nil:
-		return noNode(op.Name)
-	case old.Drain == nil && old.Cordoned:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotDrained, op.Name)
-	case old.Drain == nil:
-		return nodeResponse(old)
-	}
+func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 	n := copyNode(old)
-	n.Drain, n.Cordoned = nil, false
+	n.Drain = nil
+	n.Cordoned = false
+
 	if n.Host != nil && isUnresponsive(n) {
-		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestoredSilent.With())
+		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEndedSilent.With())
 	} else {
-		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestored.With())
+		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEnded.With())
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
 		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held || mutant.On("HeldPermanently") {
@@ -119,7 +112,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 		vm.Placement.Held = false
 		if vm.Run {
 			vm.Placement.Starts++
-			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "Restored", text.StartedAfterDrain.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "Uncordoned", text.StartedAfterDrain.With())
 		}
 		tx.putAssignment(vm, n)
 	}
@@ -255,7 +248,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	}
 }
 
-// holdStopped stops a VM on its host until the node is restored.
+// holdStopped stops a VM on its host until the node is uncordoned.
 func (tx *tx) holdStopped(n *logv1.Node, vm *logv1.VM) {
 	if vm.Placement.Held || isUnresponsive(n) {
 		return
@@ -456,7 +449,7 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 			m.Message = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
 			m.Message += s.notLiveClause(vm, noRoom)
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = fmt.Sprintf("the disks keep the VM on its host, so it is stopped until 'blixard node restore %s'", n.Name)
+			m.Message = fmt.Sprintf("the disks keep the VM on its host, so it is stopped until 'blixard node uncordon %s'", n.Name)
 			m.Message += s.notLiveClause(vm, noRoom) + lost + awaits
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = "the disks keep the VM on its host, and it is stopped"

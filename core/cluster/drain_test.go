@@ -48,14 +48,11 @@ func TestRepeatedDrainOnlyChangesOptions(t *testing.T) {
 	wantProto(t, s.ignore(&logv1.DrainOp{Name: "ant"}).GetNode().GetDrain(), want)
 	wantEqual(t, s.Meta().DrainMore, false)
 
-	restore := &logv1.RestoreNodeOp{Name: "ant"}
+	uncordon := &logv1.CordonOp{Name: "ant"}
 	s.suspect("ant", true)
-	wantFields(t, s.accept(restore).GetNode(), fields{"Drain": nil, "Cordoned": false})
-	s.wantEvents(event{"NodeRestored", "", "ant", text.NodeRestoredSilent.With()})
-	wantProto(t, s.ignore(restore).GetNode(), s.NodeByName("ant"))
-	s.request(&logv1.CordonOp{Name: "ant", Cordoned: true})
-	s.refuse(restore, codePrecondition, text.NotDrained, "ant")
-	s.refuse(&logv1.RestoreNodeOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	wantFields(t, s.accept(uncordon).GetNode(), fields{"Drain": nil, "Cordoned": false})
+	s.wantEvents(event{"NodeUncordoned", "", "ant", text.DrainEndedSilent.With()})
+	wantProto(t, s.ignore(uncordon).GetNode(), s.NodeByName("ant"))
 }
 
 func TestManyDrainsWaitForPlaceOp(t *testing.T) {
@@ -149,7 +146,7 @@ func TestDrainWaitsForSnapshotAndForHost(t *testing.T) {
 
 func notLive(why string) string { return "; the VM can't move while running: " + why }
 
-func TestVMWithDisksIsHeldUntilNodeIsRestored(t *testing.T) {
+func TestVMWithDisksIsHeldUntilNodeIsUncordoned(t *testing.T) {
 	s := newScene(t, "ant")
 	s.addVM("idle", statefulSpec())
 	s.accept(&logv1.PowerOp{Name: "idle"})
@@ -171,12 +168,12 @@ func TestVMWithDisksIsHeldUntilNodeIsRestored(t *testing.T) {
 	stopped := s.fork()
 	stopped.accept(&logv1.PowerOp{Name: "web"})
 	stopped.observe("web", fields{"Phase": vmStopped})
-	stopped.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	stopped.accept(&logv1.CordonOp{Name: "ant"})
 	stopped.wantVM("web", fields{"Placement.Held": false, "Placement.Starts": 0, "Status.Reason": ""})
 
-	s.accept(&logv1.RestoreNodeOp{Name: "ant"})
-	s.wantEvents(event{"NodeRestored", "", "ant", text.NodeRestored.With()}, event{"VMPlaced", "new", "ant", text.VMPlaced.With("ant")})
-	s.wantStatus("web", vmPending, "Restored", text.StartedAfterDrain.With())
+	s.accept(&logv1.CordonOp{Name: "ant"})
+	s.wantEvents(event{"NodeUncordoned", "", "ant", text.DrainEnded.With()}, event{"VMPlaced", "new", "ant", text.VMPlaced.With("ant")})
+	s.wantStatus("web", vmPending, "Uncordoned", text.StartedAfterDrain.With())
 	wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "RunGeneration": 2})
 }
 
@@ -189,7 +186,7 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 	s.observe("web")
 	s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
 	s.wantNode("ant", fields{"Drain.Done": false})
-	s.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	s.accept(&logv1.CordonOp{Name: "ant"})
 	s.wantVM("web", fields{"Placement.Starts": 0, "Migration.State": preparing})
 }
 
@@ -291,5 +288,5 @@ func TestVMThatArrivesOnDrainedHostLeavesAgain(t *testing.T) {
 // The plans for a VM whose disks keep it on a drained host.
 const (
 	staysOnHost = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
-	stopsOnAnt  = "the disks keep the VM on its host, so it is stopped until 'blixard node restore ant'"
+	stopsOnAnt  = "the disks keep the VM on its host, so it is stopped until 'blixard node uncordon ant'"
 )

@@ -146,7 +146,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case node.Host.Facts.GetDiskHangs():
 		why += "; but " + text.NodeDiskHangs.With()
 	case p.Held:
-		why += fmt.Sprintf("; this host is drained, and the VM stays stopped there until 'blixard node restore %s'", node.GetName())
+		why += fmt.Sprintf("; this host is drained, and the VM stays stopped there until 'blixard node uncordon %s'", node.GetName())
 	case node.GetDrain() != nil && s.drainStep(node, vm, false) == logv1.DrainStep_DRAIN_STEP_NEXT:
 		why += "; this host is being drained; the VM leaves when it is next and another host has enough free resources"
 	case vm.GetStatus().GetReason() == diskFull:

@@ -74,7 +74,7 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 			"so the delay before each restart grows to at most 5 minutes; the last time it ended with exit code 9; " +
 			"'blixard vm get web' shows the failure, and 'blixard logs web' its last output"},
 		{fields{"Status.Reason": diskFull, "Status.Message": "full"}, "the VM is paused: full"},
-		{fields{"Placement.Held": true}, "this host is drained, and the VM stays stopped there until 'blixard node restore ant'"},
+		{fields{"Placement.Held": true}, "this host is drained, and the VM stays stopped there until 'blixard node uncordon ant'"},
 		{fields{"Placement.Leaving": true}, "the VM is leaving this host, which is being drained, and starts on another one"},
 		{fields{"Placement.UnlessRun": true}, "the VM did not start there, and another host tries"},
 		{fields{"Migration.State": logv1.MigrationState_MIGRATION_STATE_LEAVING}, "the VM is leaving this host, and starts on another one"},

@@ -119,7 +119,7 @@ func (s *State) Unready(n *logv1.Node) string {
 	case h.Shutdown != nil:
 		return text.HostShutsDown.With()
 	case n.Drain != nil:
-		return fmt.Sprintf("the node is drained until 'blixard node restore %s'", n.Name)
+		return fmt.Sprintf("the node is drained until 'blixard node uncordon %s'", n.Name)
 	case n.Cordoned:
 		return fmt.Sprintf("the node is cordoned until 'blixard node uncordon %s'", n.Name)
 	case h.Facts.GetDiskShortage() != nil:
@@ -228,13 +228,14 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	return nil
 }
 
+// cordonNode begins a cordon, or ends a cordon and the drain that may belong to it.
 func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 	old := tx.NodeByName(op.Name)
 	if old == nil {
 		return noNode(op.Name)
 	}
-	if old.Drain != nil && !op.Cordoned && !mutant.On("DrainedHostUncordoned") {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CordonDrained, op.Name)
+	if old.Drain != nil && !op.Cordoned {
+		return tx.endDrain(old)
 	}
 	if old.Cordoned == op.Cordoned {
 		return nodeResponse(old)

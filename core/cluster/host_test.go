@@ -116,7 +116,7 @@ func TestUnreadyGivesMostSevereReason(t *testing.T) {
 		{fields{"Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 900}}, "the disk of the node is nearly full; new VMs are placed here when 900 MiB are free; " +
 			"'blixard disk list --orphaned' shows what can be deleted"},
 		{fields{"Cordoned": true}, "the node is cordoned until 'blixard node uncordon ant'"},
-		{fields{"Drain.Parallel": 2}, "the node is drained until 'blixard node restore ant'"},
+		{fields{"Drain.Parallel": 2}, "the node is drained until 'blixard node uncordon ant'"},
 		{fields{"Host.Suspect": true}, "the node has not responded lately; if its machine is off, " +
 			"'blixard node confirm-off ant' lets its VMs start elsewhere at once"},
 		{fields{"Host.Epoch": 0}, "the node has not responded since it joined"},
@@ -163,6 +163,5 @@ func TestCordonedHostGetsNoVM(t *testing.T) {
 	s.accept(&logv1.CordonOp{Name: "ant"})
 	s.wantEvents(event{"NodeUncordoned", "", "ant", text.NodeUncordoned.With()}, event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")})
 	s.accept(&logv1.DrainOp{Name: "ant"})
-	s.accept(cordon)
-	s.refuse(&logv1.CordonOp{Name: "ant"}, codePrecondition, text.CordonDrained, "ant")
+	wantEqual(t, s.accept(cordon).GetNode().GetDrain() != nil, true) // only an uncordon ends a drain
 }

@@ -127,7 +127,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	case p.Leaving:
 		return record.WhyLeaving(vm, p.Node), ""
 	case p.Held:
-		return text.IsHeldStopped.With(p.Node), text.RestoreNodeFirst.With(p.Node)
+		return text.IsHeldStopped.With(p.Node), text.UncordonFirst.With(p.Node)
 	case s.Unsettled(vm):
 		return text.NotSettled.With(), text.WaitUntilSettled.With()
 	case isUnresponsive(s.Node(p.NodeId)):

@@ -789,7 +789,7 @@ func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
 			{fields{"Placement": nil, "Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
 			{fields{"Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
 			{fields{"Placement.Leaving": true}, text.IsLeavingForDrain.With("ant"), ""},
-			{fields{"Placement.Held": true}, text.IsHeldStopped.With("ant"), text.RestoreNodeFirst.With("ant")},
+			{fields{"Placement.Held": true}, text.IsHeldStopped.With("ant"), text.UncordonFirst.With("ant")},
 		}...)
 	}
 }

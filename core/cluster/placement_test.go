@@ -242,7 +242,7 @@ func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
 	s.wantVM("web", fields{"Placement": nil, "Migration.Message": text.WasLost.With("ant")})
 	s.wantHost("db", "bee")
 	s.accept(&logv1.DrainOp{Name: "bee"})
-	s.accept(&logv1.RestoreNodeOp{Name: "bee"})
+	s.accept(&logv1.CordonOp{Name: "bee"})
 	deleted := s.fork()
 	deleted.accept(&logv1.DeleteVMOp{Name: "web"})
 	deleted.wantSummary("web", "the VM is being deleted: "+text.HostIsStoppingIt.With("bee"))
@@ -256,7 +256,7 @@ func TestVMStaysWhenEmptierHostAppears(t *testing.T) {
 	s.runVM("db", statelessSpec())
 	s.runVM("web", statelessSpec())
 	db, web := s.VM("db"), s.VM("web")
-	s.accept(&logv1.RestoreNodeOp{Name: "bee"})
+	s.accept(&logv1.CordonOp{Name: "bee"})
 	s.addHost("cat")
 	wantList(t, []*logv1.VM{s.VM("db"), s.VM("web")}, db, web)
 }

@@ -161,7 +161,7 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 			&logv1.PowerOp{Name: "web"}, &logv1.PauseOp{Name: "web"}, &logv1.MigrateVMOp{Name: "web"}, &logv1.CancelMigrationOp{Name: "web"},
 		}},
 		{"ant", fmt.Sprint(s.id("ant")), s.node("ant"), []proto.Message{
-			&logv1.CordonOp{Name: "ant"}, &logv1.DrainOp{Name: "ant"}, &logv1.RestoreNodeOp{Name: "ant"}, &logv1.ConfirmOffOp{Name: "ant"}, &logv1.RemoveNodeOp{Name: "ant"},
+			&logv1.CordonOp{Name: "ant"}, &logv1.DrainOp{Name: "ant"}, &logv1.ConfirmOffOp{Name: "ant"}, &logv1.RemoveNodeOp{Name: "ant"},
 		}},
 		{"data", s.Volume("data").Uid, s.Volume("data"), []proto.Message{&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}}},
 		{"lan", s.Network("lan").Uid, s.Network("lan"), []proto.Message{&logv1.DeleteNetworkOp{Name: "lan"}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK, Name: "lan"}}},

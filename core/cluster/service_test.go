@@ -126,7 +126,7 @@ func TestDrainStartsStandInForOnlyReplica(t *testing.T) {
 	s.wantVM("web", fields{"Placement.Leaving": false})
 
 	cancelled := s.fork()
-	cancelled.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	cancelled.accept(&logv1.CordonOp{Name: "ant"})
 	cancelled.wantVM(standIn, fields{"Deleting": true})
 
 	s.observe(standIn, asServing)

@@ -33,8 +33,6 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_NODE, op.Cordon.GetName()
 	case *logv1.Command_Drain:
 		return logv1.Kind_KIND_NODE, op.Drain.GetName()
-	case *logv1.Command_RestoreNode:
-		return logv1.Kind_KIND_NODE, op.RestoreNode.GetName()
 	case *logv1.Command_ConfirmOff:
 		return logv1.Kind_KIND_NODE, op.ConfirmOff.GetName()
 	case *logv1.Command_SetVote:

@@ -40,8 +40,8 @@ var (
 	NodeWithAddress    = define("NodeWithAddress", "at %[1]s", "")
 	NodeWithoutAddress = define("NodeWithoutAddress", "without a network address", "")
 	NodeRemoved        = define("NodeRemoved", "removed from the cluster", "")
-	NodeRestored       = define("NodeRestored", "the drain has ended; new VMs are placed here again; moved VMs stay where they are", "")
-	NodeRestoredSilent = define("NodeRestoredSilent",
+	DrainEnded         = define("DrainEnded", "the drain has ended; new VMs are placed here again; moved VMs stay where they are", "")
+	DrainEndedSilent   = define("DrainEndedSilent",
 		"the drain has ended; new VMs are placed here once the host responds; moved VMs stay where they are", "")
 	NodeUncordoned        = define("NodeUncordoned", "new VMs are placed here again", "")
 	OldMachinesOff        = define("OldMachinesOff", "an operator has confirmed that the machines of generation %[1]s are off, except those that respond", "")

@@ -51,7 +51,7 @@ var (
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
 	HasOrphanedVolume   = define("HasOrphanedVolume", "has the orphaned disk %[2]s of %[1]s, which must be attached or deleted first", "")
 	HeldByDrain         = define("HeldByDrain",
-		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node restore %[1]s' starts it again", "")
+		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node uncordon %[1]s' starts it again", "")
 	HeldUntilSettled     = define("HeldUntilSettled", "the cluster was restored from a backup, and its VMs may have moved since; %[1]s", "")
 	HostCPUs             = define("HostCPUs", "has %[1]s free vCPUs, and %[2]s are needed", "")
 	HostCPUsOnly         = define("HostCPUsOnly", "has only %[1]s vCPUs, and %[2]s are needed", "")
@@ -178,7 +178,7 @@ var (
 	RemovedAsLost          = define("RemovedAsLost", "%[1]s was removed as lost", "")
 	RestartFirst           = define("RestartFirst", "restart it with 'blixard vm restart %[1]s'", "")
 	RestartOrdered         = define("RestartOrdered", "a user has restarted the VM", "")
-	RestoreNodeFirst       = define("RestoreNodeFirst", "end the drain with 'blixard node restore %[1]s'", "")
+	UncordonFirst          = define("UncordonFirst", "end the drain with 'blixard node uncordon %[1]s'", "")
 	RestoreRequested       = define("RestoreRequested", "a user has reverted it to the snapshot %[1]s", "")
 	ResumeFirst            = define("ResumeFirst", "resume it with 'blixard vm resume %[1]s'", "")
 	ResumesOn              = define("ResumesOn", "the VM resumes on %[1]s", "")

@@ -27,7 +27,6 @@ var (
 	ContainerMissing      = define("ContainerMissing",
 		"the cluster does not have the image %[1]s",
 		"get it with 'blixard image pull %[1]s' or 'blixard image import'")
-	CordonDrained  = define("CordonDrained", "%[1]s is being drained", "'blixard node restore %[1]s' ends the drain and allows new VMs")
 	DigestUnknown  = define("DigestUnknown", "the cluster has no file with this digest", "upload it with 'blixard image push'")
 	DiskBelowImage = define("DiskBelowImage",
 		"the disk %[1]s would have %[2]s MiB, and the disk in its image has %[3]s MiB",
@@ -136,7 +135,7 @@ var (
 		"start that node if it is off, and repeat the command in a moment. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
 	NodeHasDisks = define("NodeHasDisks",
 		"%[1]s still has the disks of %[2]s, which has no host now",
-		"if %[1]s is drained, run 'blixard node restore %[1]s'. "+
+		"if %[1]s is drained, run 'blixard node uncordon %[1]s'. "+
 			"Move the VM with 'blixard vm start %[2]s' and 'blixard vm migrate %[2]s'; or run 'blixard vm delete %[2]s'. "+
 			"If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
 	NodeHasSnapshots = define("NodeHasSnapshots",
@@ -155,7 +154,6 @@ var (
 	NodeReplaced    = define("NodeReplaced", "%[1]s is another node now", "'blixard node list' shows the nodes")
 	NodeWithoutRole = define("NodeWithoutRole", "a node must be a server, a host, or both", "")
 	NotBuiltByNix   = define("NotBuiltByNix", "the VM %[1]s is not built by Nix", "nothing needs to be built for it")
-	NotDrained      = define("NotDrained", "%[1]s is cordoned, but not drained", "'blixard node uncordon %[1]s' allows new VMs on it again")
 	NotEnoughDisk   = define("NotEnoughDisk",
 		"%[1]s has %[2]s MiB of free disk space, and %[3]s are needed",
 		"use a smaller size or another host, or free disk space")

@@ -86,10 +86,6 @@ func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequ
 		StopLocal: req.StopLocal}}})
 }
 
-func (s nodeService) RestoreNode(ctx context.Context, req *blixardv1.RestoreNodeRequest) (*blixardv1.Node, error) {
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Name}}})
-}
-
 func (s nodeService) PromoteNode(ctx context.Context, req *blixardv1.PromoteNodeRequest) (*blixardv1.Node, error) {
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name, Vote: true}}})
 }

@@ -37,7 +37,7 @@ var methodRights = invertRights(map[access.Right][]string{
 	},
 	access.Operate: {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
-		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
+		"CordonNode", "UncordonNode", "DrainNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
 	access.Edit: {
 		"CreateVM", "BatchCreateVMs", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",

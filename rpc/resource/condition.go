@@ -101,7 +101,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isAcknowledged():
 		return false, nil
 	case st.GetReason() == "HostDrained" && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.failWait("does not start: "+st.Message, "blixard node restore "+w.Placement.GetNode())
+		return w.failWait("does not start: "+st.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		disks := "its earlier disks"
 		if len(w.Spec.GetVolumes()) > 0 { // disks with copies are not put back

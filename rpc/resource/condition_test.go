@@ -88,7 +88,7 @@ func TestFulfils(t *testing.T) {
 		"pause paused":                    {"STARTED": "true", "RUNNING": "was paused"},
 		"pause disk-full":                 {"PAUSED": "false"},
 		"restart":                         {"STARTED": "false"},
-		"restart drained":                 {"RUNNING": "node restore n1"},
+		"restart drained":                 {"RUNNING": "node uncordon n1"},
 		"restart no-host":                 {"RUNNING": "no host can run it"},
 		"restore":                         {"RUNNING": "false"},
 		"restore crashed":                 {"RUNNING": "snapshot before"},

@@ -24,7 +24,7 @@ func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 		}
 	case *logv1.SessionOp:
 		role, g.certain = logv1.Role_ROLE_OPERATOR, r.Session(op.Id) != nil && r.Session(op.Id).Owner != cmd.Principal
-	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp, *logv1.RestoreNodeOp:
+	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp:
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:
 		g.newVM(op.Name, op.Spec)

@@ -143,11 +143,12 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		m := vm.Migration
 		return m.Offline == op.Offline && m.From != op.To && (m.Other == nil || m.To == cmp.Or(op.To, m.To))
 	case *logv1.CordonOp:
-		return node.Cordoned == op.Cordoned
+		if op.Cordoned {
+			return node.Cordoned
+		}
+		return !node.Cordoned && node.Drain == nil
 	case *logv1.DrainOp:
 		return node.Cordoned && node.Drain != nil
-	case *logv1.RestoreNodeOp:
-		return !node.Cordoned && node.Drain == nil
 	case *logv1.CreateVolumeOp:
 		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Spec.Copies == op.Spec.GetCopies() &&
 			volume.Node == cmp.Or(op.Host, volume.Node) && volume.OvercommitMilli >= 1000

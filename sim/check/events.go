@@ -60,7 +60,7 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	{[]string{"NodeRemoved", "NodeLost"}, func(was, is *logv1.Node) bool { return is == nil && !was.Lost && !cluster.IsServer(was) }},
 	{[]string{"NodeLost"}, func(was, is *logv1.Node) bool { return is.GetLost() && !was.Lost }},
 	{[]string{"NodeCordoned", "NodeDraining", "NodeLost", "NodeRemoved"}, func(was, is *logv1.Node) bool { return is.GetCordoned() && !was.Cordoned }},
-	{[]string{"NodeUncordoned", "NodeRestored"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
+	{[]string{"NodeUncordoned"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
 	{[]string{"NodeDrained"}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
 	{[]string{"HostShuttingDown", "HostShutDown", "HostShutdownCancelled", "HostEpoch"}, func(was, is *logv1.Node) bool {
 		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown()) && !is.Host.Unsearched

@@ -200,10 +200,11 @@ func (e ordersEntry) wrongInNode(was, is *logv1.Node) string {
 		return nameIf("the confirmation", is.GetHost().GetOff() && !was.Host.Off && !op.Off)
 	case *logv1.CordonOp:
 		cordoned = op.Cordoned
+		if !cordoned {
+			drain = nil
+		}
 	case *logv1.DrainOp:
 		cordoned, drain = true, &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal || drain.GetStopLocal()}
-	case *logv1.RestoreNodeOp:
-		cordoned, drain = false, nil
 	}
 	if is == nil {
 		return nameIf("the removal", !was.Lost && was.Server != logv1.ServerState_SERVER_STATE_LEAVING)

@@ -50,7 +50,7 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 	ops := []proto.Message{
 		&logv1.RemoveNodeOp{Name: node}, &logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(), Off: toss()},
 		&logv1.CordonOp{Name: node, Cordoned: toss()}, &logv1.DrainOp{Name: node, StopLocal: toss(), Parallel: r.Uint32N(3)},
-		&logv1.RestoreNodeOp{Name: node}, &logv1.ConfirmOffOp{Name: node},
+		&logv1.ConfirmOffOp{Name: node},
 		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss()},
 		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: 1 << r.IntN(22)}, Host: chance.Pick(r, "", node), Written: toss()},
 		&logv1.PutSecretOp{Name: "trial", Encrypted: []byte(chance.Pick(r, "present", "retired"))},

@@ -127,8 +127,6 @@ func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
 		cmd.Op = &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}}
 	case Drain:
 		cmd.Op = &logv1.Command_Drain{Drain: op.Drain}
-	case RestoreNode:
-		cmd.Op = &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: op.Name}}
 	case RemoveNode, RemoveLostNode:
 		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{
 			Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node,

@@ -34,7 +34,6 @@ var excludedOps = map[protoreflect.Name]string{
 	"confirm_off":    "operators do, of machines that are off",
 	"cordon":         "operators undo it before the end",
 	"drain":          "operators undo it before the end",
-	"restore_node":   "operators do, after a drain",
 	"set_settings":   "the fault Settle does, and extends the limits of the checkers",
 	"add_snapshot":   "clients bring backups, with their files",
 	"create_token":   "intruders and their admin do",

@@ -40,7 +40,6 @@ const (
 	Promote
 	Demote
 	Drain
-	RestoreNode
 	RemoveNode
 	RemoveLostNode
 	ConfirmOff
@@ -69,7 +68,7 @@ const (
 var verbNames = [...]string{
 	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM",
 	"ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode",
-	"Cordon", "Uncordon", "Promote", "Demote", "Drain", "RestoreNode", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff",
+	"Cordon", "Uncordon", "Promote", "Demote", "Drain", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff",
 	"SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot",
 	"DeleteSnapshot", "DownloadArchive", "UploadArchive", "BeginSession", "RenewSession", "EndSession", "SessionPause",
 	"SessionSnapshot", "SessionVolume", "Explore", "Access",

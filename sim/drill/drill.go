@@ -444,8 +444,8 @@ func drillDrain(w *env, r *rand.Rand) {
 		first = first && !next
 	}
 	w.checkers.AwaitConvergence(drainAsPlanned, "the drain of "+node.Name)
-	w.clients.Do(&client.Operation{Verb: client.RestoreNode, Name: node.Name})
-	w.checkers.AwaitConvergence(drainAsPlanned, "the restore of "+node.Name)
+	w.clients.Do(&client.Operation{Verb: client.Uncordon, Name: node.Name})
+	w.checkers.AwaitConvergence(drainAsPlanned, "the uncordon of "+node.Name)
 }
 
 // drillMigrations takes a snapshot of each running VM, and moves the VM. A request may be refused, but an

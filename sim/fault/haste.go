@@ -29,8 +29,9 @@ func (f Haste) inject(w *target) bool {
 		return false
 	}
 	name := m.NodeName
+	uncordon := &logv1.CordonOp{Name: name}
 	ops := []proto.Message{
-		&logv1.CordonOp{Name: name, Cordoned: true}, &logv1.CordonOp{Name: name}, &logv1.RestoreNodeOp{Name: name},
+		&logv1.CordonOp{Name: name, Cordoned: true}, uncordon, uncordon, // twice, because it ends both a cordon and a drain
 		&logv1.DrainOp{Name: name}, &logv1.DrainOp{Name: name, Parallel: 3, StopLocal: true},
 		&logv1.RemoveNodeOp{Name: name, NodeId: m.ID + 1<<50, Lost: true}, &logv1.ConfirmOffOp{Name: name, Epoch: 1 << 20},
 	}
@@ -38,7 +39,7 @@ func (f Haste) inject(w *target) bool {
 		w.clients.Begin(client.NewOperation(ops[n%len(ops)]), nil)
 	}
 	w.undoAfter(f, f.For, func() {
-		w.clients.Begin(client.NewOperation(ops[2]), func(*client.Operation) { w.clients.Begin(client.NewOperation(ops[1]), nil) })
+		w.clients.Begin(client.NewOperation(uncordon), nil)
 	})
 	return true
 }

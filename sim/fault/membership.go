@@ -270,7 +270,7 @@ func (f Cordoned) inject(w *target) bool {
 }
 
 // Drained drains a host, Parallel VMs at a time. If Local is 1, VMs that can't move are stopped. The
-// host is restored after For, unless that is 0.
+// host is uncordoned after For, unless that is 0.
 type Drained struct {
 	Node            world.Number
 	Parallel, Local int
@@ -299,7 +299,7 @@ func (f Drained) inject(w *target) bool {
 				return
 			}
 			k.RunAfter(f.For, func() {
-				k.RunOp(&client.Operation{Verb: client.RestoreNode, Name: name}, func(*client.Operation) { k.EndTask() })
+				k.RunOp(&client.Operation{Verb: client.Uncordon, Name: name}, func(*client.Operation) { k.EndTask() })
 			})
 		})
 	})

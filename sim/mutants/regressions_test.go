@@ -259,7 +259,7 @@ func handAddressOver(s *sim.Story) {
 	first := addAddress(s)
 	drain(first)
 	handsOver(first)
-	s.MustDo(client.RestoreNode, first.Name, nil)
+	s.MustDo(client.Uncordon, first.Name, nil)
 
 	leader := s.Leader()
 	others := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m == leader || !m.IsMember })
@@ -267,7 +267,7 @@ func handAddressOver(s *sim.Story) {
 		drain(m)
 	}
 	for _, m := range others {
-		s.MustDo(client.RestoreNode, m.Name, nil)
+		s.MustDo(client.Uncordon, m.Name, nil)
 	}
 	next := others[0] // of equal hosts, the first gets the address
 	lease := next.Floating.LeaseDeadline

@@ -19,7 +19,6 @@ var requestBugs = []Mutant{
 		Caught: []string{check.OnlyMembers, check.SpentOnce}, Harder: manyTokens,
 	},
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
-	{Name: "DrainedHostUncordoned", What: "an uncordon is accepted during a drain", Caught: []string{refusals.Refused}, Harder: haste},
 	{
 		Name: "RebootNeedsConfirmation", What: "a rebooted host needs confirm-off even after the long lease", Caught: []string{atRest},
 		Harder: func(c *sim.Config) { only(c, "PowerLoss"); c.Mix.Frugal = true },

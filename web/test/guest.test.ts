@@ -56,7 +56,7 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(web.row("Hosts", /Chosen|Fits|fit/).first()).toContainText(`${await cluster.hostOf("box")}Chosen`);
     await expect(web.state).toHaveText("Running");
     await web.go("nodes");
-    await web.act(`Restore ${host}`);
+    await web.act(`Uncordon ${host}`);
   });
 
   await test.step("see the forecast come true when its host is killed", async () => {

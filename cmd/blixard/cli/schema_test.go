@@ -44,7 +44,7 @@ var printed = map[string]proto.Message{
 	"network create": &blixardv1.Network{}, "network allow": &blixardv1.Network{},
 	"network get": &blixardv1.Network{}, "network list": &blixardv1.ListNetworksResponse{},
 	"node get": &blixardv1.Node{}, "node list": &blixardv1.ListNodesResponse{},
-	"node cordon": &blixardv1.Node{}, "node label": &blixardv1.Node{}, "node uncordon": &blixardv1.Node{}, "node restore": &blixardv1.Node{}, "node drain": &blixardv1.Node{},
+	"node cordon": &blixardv1.Node{}, "node label": &blixardv1.Node{}, "node uncordon": &blixardv1.Node{}, "node drain": &blixardv1.Node{},
 	"snapshot create": &blixardv1.Snapshot{}, "snapshot get": &blixardv1.Snapshot{}, "snapshot list": &blixardv1.ListSnapshotsResponse{},
 	"snapshot restore": &blixardv1.VM{}, "version": &blixardv1.ClusterStatus{}, "doctor": &blixardv1.MachineReport{},
 	"vm create": &blixardv1.VM{}, "vm get": &blixardv1.VM{}, "vm list": &blixardv1.ListVMsResponse{}, "vm explain": &blixardv1.ExplainVMResponse{},

@@ -58,7 +58,7 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	for _, n := range []*Node{s.HostOf("proxy"), s.HostOf("db"), s.awaitHolder(floatingAddresses[0])} {
 		if !drained[n] {
 			s.servesDuring("the drain of "+n.Name, order, func() { s.runLong(true, "node", "drain", n.Name) })
-			s.Must("node", "restore", n.Name)
+			s.Must("node", "uncordon", n.Name)
 		}
 		drained[n] = true
 	}

@@ -205,7 +205,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 		t.Errorf("n2 still has files of the VM; orphaned: %q", left)
 	}
 	c.Must("node", "drain", "n3", "--stop-local")
-	c.Must("node", "restore", "n3")
+	c.Must("node", "uncordon", "n3")
 	expectData(c.Node(3))
 	c.Node(3).Lose()
 	c.Node(3).Start().Await()

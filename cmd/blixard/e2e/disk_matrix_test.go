@@ -80,7 +80,7 @@ var calmRows = []row{
 	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--now") }, true},
 	{"vm migrate", "==========", func(m *matrix) { m.migrateAll() }, true},
 	{"vm migrate --offline", "==========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
-	{"node drain, node restore, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
+	{"node drain, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
 	{"snapshot create, snapshot restore, snapshot delete", "<<======<=", (*matrix).revertToSnapshot, false},
 	{"vm clone", "==========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
 	{"vm backup, vm restore", "==========", (*matrix).backUp, true},
@@ -581,7 +581,7 @@ func (m *matrix) migrateAll(how ...string) {
 func (m *matrix) drainAll() {
 	for _, n := range m.nodes {
 		m.Run("--timeout", "20s", "node", "drain", n.Name)
-		m.Must("node", "restore", n.Name)
+		m.Must("node", "uncordon", n.Name)
 		m.Must("node", "cordon", n.Name)
 		m.Must("node", "uncordon", n.Name)
 	}

@@ -97,7 +97,7 @@ var _ = documented("cluster.md", "Work on a machine", func(p *page) {
 	n1.AwaitRunning("web", "n2")
 	p.Run("node drain")
 	n1.AwaitRunning("web", "n1")
-	p.Run("node restore")
+	p.Run("node uncordon")
 	n1.Must("node", "uncordon", "n3")
 	n1.AwaitReady(3)
 	p.Run("vm migrate")

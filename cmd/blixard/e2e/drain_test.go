@@ -17,7 +17,7 @@ import (
 )
 
 // A drain moves each VM once, even if the leader is killed. VMs that stay on their host keep
-// running, or stop with --stop-local. A restored node accepts VMs again.
+// running, or stop with --stop-local. An uncordoned node accepts VMs again.
 func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -115,13 +115,12 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	if n := len(c.Named("n1").RunningVMs()); n != 0 {
 		t.Errorf("%d VMs run on a drained node", n)
 	}
-	c.Fails(failure.ExitConflict, []string{"keep does not start", "node restore n1"}, "vm", "start", "keep")
-	c.Fails(failure.ExitConflict, []string{"node restore n1"}, "node", "uncordon", "n1")
+	c.Fails(failure.ExitConflict, []string{"keep does not start", "node uncordon n1"}, "vm", "start", "keep")
 	if out := c.Must("node", "get", "n1"); !strings.Contains(out, "keep: the disks keep the VM on its host, and it is stopped") {
 		t.Errorf("node get:\n%s", out)
 	}
 
-	c.Must("node", "restore", "n1")
+	c.Must("node", "uncordon", "n1")
 	c.Await("keep", 30*time.Second, "runs again", func(v *logv1.VM, node string) bool {
 		return node == "n1" && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
@@ -151,7 +150,7 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	big("b")
 	vm, _ := c.VM("a")
 	pid := c.Named(host).PIDOf(vm)
-	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node restore " + host}, "node", "drain", host)
+	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node uncordon " + host}, "node", "drain", host)
 	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 are needed") || !strings.Contains(out, "Draining") {
 		t.Errorf("node get:\n%s", out)
 	}

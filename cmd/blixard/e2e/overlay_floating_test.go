@@ -76,7 +76,7 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 	drained := o.awaitHolder(address)
 	o.Must("node", "drain", drained.Name)
 	holder := o.awaitHolder(address, drained)
-	o.Must("node", "restore", drained.Name)
+	o.Must("node", "uncordon", drained.Name)
 
 	for _, n := range o.nodes {
 		n.Kill()
@@ -125,7 +125,7 @@ func BenchmarkOverlayFloatingDrain(b *testing.B) {
 		k.gap.Store(0)
 		o.Must("node", "drain", holder.Name)
 		o.awaitHolder(address, holder)
-		o.Must("node", "restore", holder.Name)
+		o.Must("node", "uncordon", holder.Name)
 		time.Sleep(time.Second)
 		silences = append(silences, time.Duration(k.gap.Load()))
 	}

@@ -1593,74 +1593,6 @@ func (x *DrainNodeRequest) GetStopLocal() bool {
 	return false
 }
 
-type RestoreNodeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreNodeRequest) Reset() {
-	*x = RestoreNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreNodeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreNodeRequest) ProtoMessage() {}
-
-func (x *RestoreNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreNodeRequest.ProtoReflect.Descriptor instead.
-func (*RestoreNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *RestoreNodeRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *RestoreNodeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RestoreNodeRequest) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *RestoreNodeRequest) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
 type PromoteNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1673,7 +1605,7 @@ type PromoteNodeRequest struct {
 
 func (x *PromoteNodeRequest) Reset() {
 	*x = PromoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1617,7 @@ func (x *PromoteNodeRequest) String() string {
 func (*PromoteNodeRequest) ProtoMessage() {}
 
 func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1630,7 @@ func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*PromoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PromoteNodeRequest) GetRequestId() string {
@@ -1741,7 +1673,7 @@ type DemoteNodeRequest struct {
 
 func (x *DemoteNodeRequest) Reset() {
 	*x = DemoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +1685,7 @@ func (x *DemoteNodeRequest) String() string {
 func (*DemoteNodeRequest) ProtoMessage() {}
 
 func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +1698,7 @@ func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DemoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DemoteNodeRequest) GetRequestId() string {
@@ -1809,7 +1741,7 @@ type PlanNodeDrainRequest struct {
 
 func (x *PlanNodeDrainRequest) Reset() {
 	*x = PlanNodeDrainRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1753,7 @@ func (x *PlanNodeDrainRequest) String() string {
 func (*PlanNodeDrainRequest) ProtoMessage() {}
 
 func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1766,7 @@ func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlanNodeDrainRequest) GetNames() []string {
@@ -1862,7 +1794,7 @@ type PlanNodeDrainResponse struct {
 
 func (x *PlanNodeDrainResponse) Reset() {
 	*x = PlanNodeDrainResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +1806,7 @@ func (x *PlanNodeDrainResponse) String() string {
 func (*PlanNodeDrainResponse) ProtoMessage() {}
 
 func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +1819,7 @@ func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
@@ -1922,7 +1854,7 @@ type RehearseLossRequest struct {
 
 func (x *RehearseLossRequest) Reset() {
 	*x = RehearseLossRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +1866,7 @@ func (x *RehearseLossRequest) String() string {
 func (*RehearseLossRequest) ProtoMessage() {}
 
 func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +1879,7 @@ func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossRequest.ProtoReflect.Descriptor instead.
 func (*RehearseLossRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RehearseLossRequest) GetNames() []string {
@@ -1999,7 +1931,7 @@ type RehearseLossResponse struct {
 
 func (x *RehearseLossResponse) Reset() {
 	*x = RehearseLossResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2011,7 +1943,7 @@ func (x *RehearseLossResponse) String() string {
 func (*RehearseLossResponse) ProtoMessage() {}
 
 func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2024,7 +1956,7 @@ func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossResponse.ProtoReflect.Descriptor instead.
 func (*RehearseLossResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RehearseLossResponse) GetLosses() []*Loss {
@@ -2078,7 +2010,7 @@ type Loss struct {
 
 func (x *Loss) Reset() {
 	*x = Loss{}
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2022,7 @@ func (x *Loss) String() string {
 func (*Loss) ProtoMessage() {}
 
 func (x *Loss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2035,7 @@ func (x *Loss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Loss.ProtoReflect.Descriptor instead.
 func (*Loss) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Loss) GetName() string {
@@ -2198,7 +2130,7 @@ type LossVM struct {
 
 func (x *LossVM) Reset() {
 	*x = LossVM{}
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2142,7 @@ func (x *LossVM) String() string {
 func (*LossVM) ProtoMessage() {}
 
 func (x *LossVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2155,7 @@ func (x *LossVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossVM.ProtoReflect.Descriptor instead.
 func (*LossVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LossVM) GetVm() string {
@@ -2287,7 +2219,7 @@ type LossAddress struct {
 
 func (x *LossAddress) Reset() {
 	*x = LossAddress{}
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2231,7 @@ func (x *LossAddress) String() string {
 func (*LossAddress) ProtoMessage() {}
 
 func (x *LossAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2244,7 @@ func (x *LossAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossAddress.ProtoReflect.Descriptor instead.
 func (*LossAddress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LossAddress) GetAddress() string {
@@ -2344,7 +2276,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2288,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2301,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -2420,7 +2352,7 @@ type ProfileNodeRequest struct {
 
 func (x *ProfileNodeRequest) Reset() {
 	*x = ProfileNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2364,7 @@ func (x *ProfileNodeRequest) String() string {
 func (*ProfileNodeRequest) ProtoMessage() {}
 
 func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2377,7 @@ func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeRequest.ProtoReflect.Descriptor instead.
 func (*ProfileNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ProfileNodeRequest) GetName() string {
@@ -2479,7 +2411,7 @@ type ProfileNodeResponse struct {
 
 func (x *ProfileNodeResponse) Reset() {
 	*x = ProfileNodeResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2423,7 @@ func (x *ProfileNodeResponse) String() string {
 func (*ProfileNodeResponse) ProtoMessage() {}
 
 func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2436,7 @@ func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeResponse.ProtoReflect.Descriptor instead.
 func (*ProfileNodeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ProfileNodeResponse) GetData() []byte {
@@ -2652,12 +2584,6 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\bparallel\x18\x05 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
 	"stop_local\x18\x06 \x01(\bR\tstopLocal\"u\n" +
-	"\x12RestoreNodeRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"u\n" +
 	"\x12PromoteNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -2753,7 +2679,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x12LOSS_OUTCOME_WAITS\x10\x03\x12\x18\n" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
-	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xa5\a\n" +
+	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xe4\x06\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -2762,8 +2688,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"CordonNode\x12\x1d.blixard.v1.CordonNodeRequest\x1a\x10.blixard.v1.Node\x12A\n" +
 	"\fUncordonNode\x12\x1f.blixard.v1.UncordonNodeRequest\x1a\x10.blixard.v1.Node\x12;\n" +
-	"\tDrainNode\x12\x1c.blixard.v1.DrainNodeRequest\x1a\x10.blixard.v1.Node\x12?\n" +
-	"\vRestoreNode\x12\x1e.blixard.v1.RestoreNodeRequest\x1a\x10.blixard.v1.Node\x12Y\n" +
+	"\tDrainNode\x12\x1c.blixard.v1.DrainNodeRequest\x1a\x10.blixard.v1.Node\x12Y\n" +
 	"\rPlanNodeDrain\x12 .blixard.v1.PlanNodeDrainRequest\x1a!.blixard.v1.PlanNodeDrainResponse\"\x03\x90\x02\x01\x12V\n" +
 	"\fRehearseLoss\x12\x1f.blixard.v1.RehearseLossRequest\x1a .blixard.v1.RehearseLossResponse\"\x03\x90\x02\x01\x12E\n" +
 	"\x0eConfirmNodeOff\x12!.blixard.v1.ConfirmNodeOffRequest\x1a\x10.blixard.v1.Node\x12?\n" +
@@ -2785,7 +2710,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
@@ -2807,33 +2732,32 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*CordonNodeRequest)(nil),     // 17: blixard.v1.CordonNodeRequest
 	(*UncordonNodeRequest)(nil),   // 18: blixard.v1.UncordonNodeRequest
 	(*DrainNodeRequest)(nil),      // 19: blixard.v1.DrainNodeRequest
-	(*RestoreNodeRequest)(nil),    // 20: blixard.v1.RestoreNodeRequest
-	(*PromoteNodeRequest)(nil),    // 21: blixard.v1.PromoteNodeRequest
-	(*DemoteNodeRequest)(nil),     // 22: blixard.v1.DemoteNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 23: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 24: blixard.v1.PlanNodeDrainResponse
-	(*RehearseLossRequest)(nil),   // 25: blixard.v1.RehearseLossRequest
-	(*RehearseLossResponse)(nil),  // 26: blixard.v1.RehearseLossResponse
-	(*Loss)(nil),                  // 27: blixard.v1.Loss
-	(*LossVM)(nil),                // 28: blixard.v1.LossVM
-	(*LossAddress)(nil),           // 29: blixard.v1.LossAddress
-	(*ConfirmNodeOffRequest)(nil), // 30: blixard.v1.ConfirmNodeOffRequest
-	(*ProfileNodeRequest)(nil),    // 31: blixard.v1.ProfileNodeRequest
-	(*ProfileNodeResponse)(nil),   // 32: blixard.v1.ProfileNodeResponse
-	nil,                           // 33: blixard.v1.Node.LabelsEntry
-	nil,                           // 34: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 35: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 36: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 37: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 39: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 40: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(*PromoteNodeRequest)(nil),    // 20: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),     // 21: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),  // 22: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil), // 23: blixard.v1.PlanNodeDrainResponse
+	(*RehearseLossRequest)(nil),   // 24: blixard.v1.RehearseLossRequest
+	(*RehearseLossResponse)(nil),  // 25: blixard.v1.RehearseLossResponse
+	(*Loss)(nil),                  // 26: blixard.v1.Loss
+	(*LossVM)(nil),                // 27: blixard.v1.LossVM
+	(*LossAddress)(nil),           // 28: blixard.v1.LossAddress
+	(*ConfirmNodeOffRequest)(nil), // 29: blixard.v1.ConfirmNodeOffRequest
+	(*ProfileNodeRequest)(nil),    // 30: blixard.v1.ProfileNodeRequest
+	(*ProfileNodeResponse)(nil),   // 31: blixard.v1.ProfileNodeResponse
+	nil,                           // 32: blixard.v1.Node.LabelsEntry
+	nil,                           // 33: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 34: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 35: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 36: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 38: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 39: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),   // 40: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	33, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	34, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	38, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	32, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	33, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	37, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
@@ -2841,56 +2765,54 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	11, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
 	11, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
 	12, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	39, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	38, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	38, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	37, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	8,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	38, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	37, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
 	10, // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
 	9,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
 	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	40, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	35, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	39, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	34, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
 	4,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	36, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	37, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	35, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	36, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
 	10, // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
 	9,  // 24: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
-	27, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
-	28, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
-	29, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
+	26, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
+	27, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
+	28, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
 	3,  // 28: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	41, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	38, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	41, // 31: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	40, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	37, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	40, // 31: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
 	13, // 32: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
 	14, // 33: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
 	16, // 34: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
 	17, // 35: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
 	18, // 36: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
 	19, // 37: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	20, // 38: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	23, // 39: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	25, // 40: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	30, // 41: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	21, // 42: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	22, // 43: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	31, // 44: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	4,  // 45: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	15, // 46: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 47: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 48: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 49: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 50: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	4,  // 51: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	24, // 52: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	26, // 53: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 54: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 55: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 56: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	32, // 57: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	45, // [45:58] is the sub-list for method output_type
-	32, // [32:45] is the sub-list for method input_type
+	22, // 38: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	24, // 39: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	29, // 40: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	20, // 41: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	21, // 42: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	30, // 43: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	4,  // 44: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	15, // 45: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 46: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 47: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 48: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 49: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	23, // 50: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	25, // 51: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 52: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 53: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 54: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	31, // 55: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	44, // [44:56] is the sub-list for method output_type
+	32, // [32:44] is the sub-list for method input_type
 	32, // [32:32] is the sub-list for extension type_name
 	32, // [32:32] is the sub-list for extension extendee
 	0,  // [0:32] is the sub-list for field type_name
@@ -2909,7 +2831,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   34,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

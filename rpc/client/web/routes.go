@@ -43,7 +43,6 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.NodeServiceUncordonNodeProcedure, api.Node.UncordonNode),
 		unary(v1.NodeServicePlanNodeDrainProcedure, api.Node.PlanNodeDrain),
 		unary(v1.NodeServiceDrainNodeProcedure, api.Node.DrainNode),
-		unary(v1.NodeServiceRestoreNodeProcedure, api.Node.RestoreNode),
 		unary(v1.NodeServiceRehearseLossProcedure, api.Node.RehearseLoss),
 		unary(v1.SnapshotServiceListSnapshotsProcedure, api.Snapshot.ListSnapshots),
 		unary(v1.SnapshotServiceCreateSnapshotProcedure, api.Snapshot.CreateSnapshot),

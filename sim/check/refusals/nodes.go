@@ -21,12 +21,9 @@ const (
 func (p *prediction) nodeOp(op proto.Message) {
 	switch op := op.(type) {
 	case *logv1.CordonOp:
-		p.must(text.CordonDrained, p.node(op.Name).GetDrain() != nil && !op.Cordoned)
+		p.node(op.Name)
 	case *logv1.DrainOp:
 		p.must(text.DrainNotHost, p.node(op.Name).GetHost() == nil)
-	case *logv1.RestoreNodeOp:
-		n := p.node(op.Name)
-		p.must(text.NotDrained, n.GetCordoned() && n.Drain == nil)
 	case *logv1.ConfirmOffOp:
 		n := p.node(op.Name)
 		p.must(text.NeverRanVMs, n.GetHost().GetEpoch() == 0)

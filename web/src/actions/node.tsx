@@ -21,7 +21,7 @@ export function nodeActions(node: Node) {
     });
   if (!node.status?.host) return [];
   if (node.spec?.drain)
-    return [simple("Restore", api.node.restoreNode, "The drain ends. VMs that have moved stay where they are.")];
+    return [simple("Uncordon", api.node.uncordonNode, "The drain ends. VMs that have moved stay where they are.")];
   return [
     node.spec?.cordoned
       ? simple("Uncordon", api.node.uncordonNode, "The host gets new VMs again.")

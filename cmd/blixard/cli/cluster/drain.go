@@ -24,7 +24,7 @@ const drainTimeout = time.Hour
 type nodeDrainCmd struct {
 	Names     []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 	Parallel  *uint32  `placeholder:"2" help:"Number of VMs to move at the same time (default 2)."`
-	StopLocal bool     `help:"Stop VMs that cannot be moved because of their disks, until 'blixard node restore'."`
+	StopLocal bool     `help:"Stop VMs that cannot be moved because of their disks, until 'blixard node uncordon'."`
 	DryRun    bool     `help:"Show where each VM and copy would move, as 'blixard rehearse --drain' does."`
 }
 
@@ -91,16 +91,6 @@ func printDrainPlan(s *session.Session, names []string, stopLocal bool) error {
 	return s.Print(r, drainPlanTable(r, names))
 }
 
-type nodeRestoreCmd struct {
-	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
-}
-
-func (c *nodeRestoreCmd) Run(s *session.Session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.RestoreNode(s.Context(), &blixardv1.RestoreNodeRequest{RequestId: id, Name: name})
-	})
-}
-
 // drainState is the progress of one node's drain. The drain is over when done or err is set.
 type drainState struct {
 	seen *blixardv1.Node
@@ -150,7 +140,7 @@ func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 			f := &failure.Failure{Code: failure.ExitTimeout,
 				What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.TimeLimit()),
 				Why:  "last seen: " + d.last,
-				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node restore %s' ends the drain", name, name)}
+				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node uncordon %s' ends the drain", name, name)}
 			if errors.Is(s.Context().Err(), context.Canceled) {
 				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
 			}
@@ -168,7 +158,7 @@ func pollDrain(s *session.Session, name string, d *drainState) {
 		d.err = &failure.Failure{
 			Code: failure.ExitConflict,
 			What: fmt.Sprintf("node %s is not drained any more", name),
-			Why:  "the node was restored during the drain",
+			Why:  "the node was uncordoned during the drain",
 		}
 	case err == nil:
 		d.seen, d.last, d.done = n, drainText(n), true
@@ -282,7 +272,7 @@ func checkDrained(n *blixardv1.Node) error {
 	if len(wait) > 0 {
 		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(append(wait, stay...))),
 			Why:  "no other host can run " + abbreviateNames(wait) + " now (" + why[0] + ")",
-			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node restore %s' ends the drain", name)}
+			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node uncordon %s' ends the drain", name)}
 		if len(stay) > 0 {
 			f.Why += "; " + abbreviateNames(stay) + " cannot leave the host: see --stop-local"
 		}
@@ -293,7 +283,7 @@ func checkDrained(n *blixardv1.Node) error {
 	}
 	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(stay)),
 		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)",
-		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
+		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node uncordon %s", name, name)}
 }
 
 func drainPlanTable(plan *blixardv1.PlanNodeDrainResponse, nodes []string) output.Table {

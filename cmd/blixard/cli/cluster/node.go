@@ -24,11 +24,10 @@ type NodeCmd struct {
 	Demote   nodeDemoteCmd     `cmd:"" help:"Take the vote of a server. The server keeps the state of the cluster."`
 	Stats    nodeStatsCmd      `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
-	Uncordon nodeUncordonCmd   `cmd:"" help:"Allow new VMs on nodes again."`
+	Uncordon nodeUncordonCmd   `cmd:"" help:"End a cordon or a drain. VMs that a drain has stopped start again; moved VMs stay."`
 	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
-	Restore  nodeRestoreCmd    `cmd:"" help:"End a drain. VMs that it stopped are started; moved VMs stay where they are."`
 }
 
 type nodeListCmd struct {

@@ -298,7 +298,6 @@ type Command struct {
 	//	*Command_SessionOp
 	//	*Command_SetSettings
 	//	*Command_Drain
-	//	*Command_RestoreNode
 	//	*Command_CreateNetwork
 	//	*Command_DeleteNetwork
 	//	*Command_AllowHostPorts
@@ -683,15 +682,6 @@ func (x *Command) GetDrain() *DrainOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Drain); ok {
 			return x.Drain
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetRestoreNode() *RestoreNodeOp {
-	if x != nil {
-		if x, ok := x.Op.(*Command_RestoreNode); ok {
-			return x.RestoreNode
 		}
 	}
 	return nil
@@ -1206,10 +1196,6 @@ type Command_Drain struct {
 	Drain *DrainOp `protobuf:"bytes,60,opt,name=drain,proto3,oneof"`
 }
 
-type Command_RestoreNode struct {
-	RestoreNode *RestoreNodeOp `protobuf:"bytes,61,opt,name=restore_node,json=restoreNode,proto3,oneof"`
-}
-
 type Command_CreateNetwork struct {
 	CreateNetwork *CreateNetworkOp `protobuf:"bytes,80,opt,name=create_network,json=createNetwork,proto3,oneof"`
 }
@@ -1439,8 +1425,6 @@ func (*Command_SessionOp) isCommand_Op() {}
 func (*Command_SetSettings) isCommand_Op() {}
 
 func (*Command_Drain) isCommand_Op() {}
-
-func (*Command_RestoreNode) isCommand_Op() {}
 
 func (*Command_CreateNetwork) isCommand_Op() {}
 
@@ -4128,9 +4112,10 @@ func (x *SnapshotAddedOp) GetImage() *SnapshotImage {
 }
 
 type CordonOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Cordoned      bool                   `protobuf:"varint,2,opt,name=cordoned,proto3" json:"cordoned,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// False also ends a drain.
+	Cordoned      bool `protobuf:"varint,2,opt,name=cordoned,proto3" json:"cordoned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4239,50 +4224,6 @@ func (x *DrainOp) GetStopLocal() bool {
 	return false
 }
 
-type RestoreNodeOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreNodeOp) Reset() {
-	*x = RestoreNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreNodeOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreNodeOp) ProtoMessage() {}
-
-func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreNodeOp.ProtoReflect.Descriptor instead.
-func (*RestoreNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
-}
-
-func (x *RestoreNodeOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
 type AddNodeOp struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4303,7 +4244,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4256,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4269,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4404,7 +4345,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4416,7 +4357,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4429,7 +4370,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4479,7 +4420,7 @@ type SetVoteOp struct {
 
 func (x *SetVoteOp) Reset() {
 	*x = SetVoteOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4432,7 @@ func (x *SetVoteOp) String() string {
 func (*SetVoteOp) ProtoMessage() {}
 
 func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4445,7 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
 func (*SetVoteOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetVoteOp) GetName() string {
@@ -4532,7 +4473,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4485,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4498,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4586,7 +4527,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4598,7 +4539,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4611,7 +4552,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4633,7 +4574,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4586,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4599,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4689,7 +4630,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4642,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4655,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4771,7 +4712,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4783,7 +4724,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4796,7 +4737,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4886,7 +4827,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +4839,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +4852,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4989,7 +4930,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +4942,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +4955,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Observation) GetUid() string {
@@ -5262,7 +5203,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5274,7 +5215,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5287,7 +5228,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5336,7 +5277,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5289,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5302,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5419,7 +5360,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5372,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5385,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5487,7 +5428,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5440,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5453,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5571,7 +5512,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5583,7 +5524,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5596,7 +5537,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5644,7 +5585,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5656,7 +5597,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5669,7 +5610,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5698,7 +5639,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5710,7 +5651,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5723,7 +5664,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5751,7 +5692,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5763,7 +5704,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5776,7 +5717,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5797,7 +5738,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5809,7 +5750,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5822,7 +5763,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5841,7 +5782,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5853,7 +5794,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5866,7 +5807,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5878,7 +5819,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5890,7 +5831,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5903,7 +5844,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -5925,7 +5866,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +5878,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +5891,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6022,7 +5963,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +5975,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +5988,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Response) GetError() *Error {
@@ -6283,7 +6224,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6236,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6249,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *History) GetVm() string {
@@ -6342,7 +6283,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6295,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6308,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6424,7 +6365,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6436,7 +6377,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6449,7 +6390,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6486,7 +6427,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6498,7 +6439,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6511,7 +6452,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6629,7 +6570,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6641,7 +6582,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6654,7 +6595,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6836,7 +6777,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6848,7 +6789,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6861,7 +6802,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6897,7 +6838,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6909,7 +6850,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6922,7 +6863,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6998,7 +6939,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7010,7 +6951,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7023,7 +6964,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7043,7 +6984,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7055,7 +6996,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7068,7 +7009,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7099,7 +7040,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7111,7 +7052,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7124,7 +7065,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7153,7 +7094,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7165,7 +7106,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7178,7 +7119,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7210,7 +7151,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7222,7 +7163,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7235,7 +7176,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7270,7 +7211,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9&\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf5%\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7318,8 +7259,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"session_op\x18\xa0\x01 \x01(\v2\x19.blixard.log.v1.SessionOpH\x00R\tsessionOp\x12B\n" +
 	"\fset_settings\x18  \x01(\v2\x1d.blixard.log.v1.SetSettingsOpH\x00R\vsetSettings\x12/\n" +
-	"\x05drain\x18< \x01(\v2\x17.blixard.log.v1.DrainOpH\x00R\x05drain\x12B\n" +
-	"\frestore_node\x18= \x01(\v2\x1d.blixard.log.v1.RestoreNodeOpH\x00R\vrestoreNode\x12H\n" +
+	"\x05drain\x18< \x01(\v2\x17.blixard.log.v1.DrainOpH\x00R\x05drain\x12H\n" +
 	"\x0ecreate_network\x18P \x01(\v2\x1f.blixard.log.v1.CreateNetworkOpH\x00R\rcreateNetwork\x12H\n" +
 	"\x0edelete_network\x18Q \x01(\v2\x1f.blixard.log.v1.DeleteNetworkOpH\x00R\rdeleteNetwork\x12L\n" +
 	"\x10allow_host_ports\x18R \x01(\v2 .blixard.log.v1.AllowHostPortsOpH\x00R\x0eallowHostPorts\x12X\n" +
@@ -7577,9 +7517,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x03 \x01(\bR\tstopLocal\"#\n" +
-	"\rRestoreNodeOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xc1\x01\n" +
+	"stop_local\x18\x03 \x01(\bR\tstopLocal\"\xc1\x01\n" +
 	"\tAddNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
@@ -7879,7 +7817,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7928,243 +7866,241 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*SnapshotAddedOp)(nil),         // 44: blixard.log.v1.SnapshotAddedOp
 	(*CordonOp)(nil),                // 45: blixard.log.v1.CordonOp
 	(*DrainOp)(nil),                 // 46: blixard.log.v1.DrainOp
-	(*RestoreNodeOp)(nil),           // 47: blixard.log.v1.RestoreNodeOp
-	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
-	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 57: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 69: blixard.log.v1.Error
-	(*Response)(nil),                // 70: blixard.log.v1.Response
-	(*History)(nil),                 // 71: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 74: blixard.log.v1.Event
-	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
-	(*KnownHistory)(nil),            // 76: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 77: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 78: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 79: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 80: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 81: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 82: blixard.log.v1.HostKey
-	nil,                             // 83: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 84: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 85: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 86: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 87: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 88: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 89: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 90: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 91: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 92: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 93: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 94: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 95: blixard.log.v1.DeleteSecretOp
-	(*Settings)(nil),                // 96: blixard.log.v1.Settings
-	(*Authority)(nil),               // 97: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 98: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 99: blixard.log.v1.Pins
-	(*VolumeReport)(nil),            // 100: blixard.log.v1.VolumeReport
-	(*Incarnation)(nil),             // 101: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 102: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 103: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 104: blixard.log.v1.VolumeSpec
-	(v1.Hypervisor)(0),              // 105: blixard.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 106: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 107: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 108: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 109: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 110: blixard.log.v1.HostNetwork
-	(Phase)(0),                      // 111: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 112: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 113: blixard.log.v1.Runner
-	(HealthState)(0),                // 114: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 115: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 116: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 117: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 118: blixard.log.v1.ReplicaState
-	(*MigrationProgress)(nil),       // 119: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 120: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 121: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 122: blixard.log.v1.VM
-	(*Node)(nil),                    // 123: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 124: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 125: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 126: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 127: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 128: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 129: blixard.log.v1.Token
-	(*User)(nil),                    // 130: blixard.log.v1.User
-	(*Session)(nil),                 // 131: blixard.log.v1.Session
-	(*Secret)(nil),                  // 132: blixard.log.v1.Secret
-	(*Generation)(nil),              // 133: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 134: google.protobuf.Timestamp
+	(*AddNodeOp)(nil),               // 47: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 48: blixard.log.v1.RemoveNodeOp
+	(*SetVoteOp)(nil),               // 49: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 50: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 51: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 52: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 53: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 54: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 55: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 56: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 57: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 58: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 59: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 60: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 61: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 62: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 63: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 64: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 65: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 66: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 67: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 68: blixard.log.v1.Error
+	(*Response)(nil),                // 69: blixard.log.v1.Response
+	(*History)(nil),                 // 70: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 71: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 72: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 73: blixard.log.v1.Event
+	(*Meta)(nil),                    // 74: blixard.log.v1.Meta
+	(*KnownHistory)(nil),            // 75: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 76: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 77: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 78: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 79: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 80: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 81: blixard.log.v1.HostKey
+	nil,                             // 82: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 83: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 84: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 85: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 86: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 87: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 88: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 89: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 90: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 91: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 92: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 93: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 94: blixard.log.v1.DeleteSecretOp
+	(*Settings)(nil),                // 95: blixard.log.v1.Settings
+	(*Authority)(nil),               // 96: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 97: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 98: blixard.log.v1.Pins
+	(*VolumeReport)(nil),            // 99: blixard.log.v1.VolumeReport
+	(*Incarnation)(nil),             // 100: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 101: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 102: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 103: blixard.log.v1.VolumeSpec
+	(v1.Hypervisor)(0),              // 104: blixard.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 105: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 106: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 107: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 108: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 109: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 110: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 111: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 112: blixard.log.v1.Runner
+	(HealthState)(0),                // 113: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 114: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 115: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 116: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 117: blixard.log.v1.ReplicaState
+	(*MigrationProgress)(nil),       // 118: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 119: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 120: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 121: blixard.log.v1.VM
+	(*Node)(nil),                    // 122: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 123: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 124: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 125: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 126: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 127: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 128: blixard.log.v1.Token
+	(*User)(nil),                    // 129: blixard.log.v1.User
+	(*Session)(nil),                 // 130: blixard.log.v1.Session
+	(*Secret)(nil),                  // 131: blixard.log.v1.Secret
+	(*Generation)(nil),              // 132: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 133: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	85,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	84,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
 	45,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	48,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	49,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	54,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	55,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	59,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	61,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	62,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	63,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	67,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	68,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	47,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	48,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	53,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	54,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	58,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	60,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	61,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	62,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	66,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	67,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	60,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	59,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
 	46,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	47,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
-	26,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
-	27,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	28,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
-	29,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
-	30,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	39,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	40,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	41,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	42,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	43,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	44,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
-	14,  // 39: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 40: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
-	18,  // 41: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	53,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	52,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	23,  // 44: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	24,  // 45: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	25,  // 46: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	31,  // 47: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	32,  // 48: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	38,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	33,  // 50: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
-	34,  // 51: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	37,  // 52: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	35,  // 53: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
-	36,  // 54: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	86,  // 55: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	87,  // 56: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	88,  // 57: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	89,  // 58: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	90,  // 59: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	91,  // 60: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	92,  // 61: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	50,  // 62: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
-	51,  // 63: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 64: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	81,  // 65: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	93,  // 66: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	94,  // 67: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	95,  // 68: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	6,   // 69: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	64,  // 70: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	65,  // 71: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	66,  // 72: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	83,  // 73: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	84,  // 74: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 75: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	96,  // 76: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	48,  // 77: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	97,  // 78: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	98,  // 79: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	80,  // 80: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	98,  // 81: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	99,  // 82: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	48,  // 83: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 84: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	100, // 85: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	17,  // 86: blixard.log.v1.FoundOp.orphaned:type_name -> blixard.log.v1.FoundVM
-	101, // 87: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	48,  // 88: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	96,  // 89: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	102, // 90: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	103, // 91: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	104, // 92: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	98,  // 93: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	98,  // 94: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
-	105, // 95: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
-	106, // 96: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	107, // 97: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 98: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	107, // 99: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 100: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	108, // 101: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	109, // 102: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	110, // 103: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	101, // 104: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	111, // 105: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	112, // 106: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	113, // 107: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	114, // 108: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	115, // 109: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	116, // 110: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	117, // 111: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	58,  // 112: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	118, // 113: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	1,   // 114: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	119, // 115: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	120, // 116: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	121, // 117: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 118: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	69,  // 119: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	122, // 120: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	123, // 121: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	124, // 122: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	96,  // 123: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	125, // 124: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	126, // 125: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	127, // 126: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	128, // 127: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	129, // 128: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	130, // 129: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	131, // 130: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	121, // 131: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	132, // 132: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	133, // 133: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	70,  // 134: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	96,  // 135: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	99,  // 136: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	76,  // 137: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	134, // 138: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	123, // 139: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	79,  // 140: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	82,  // 141: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	142, // [142:142] is the sub-list for method output_type
-	142, // [142:142] is the sub-list for method input_type
-	142, // [142:142] is the sub-list for extension type_name
-	142, // [142:142] is the sub-list for extension extendee
-	0,   // [0:142] is the sub-list for field type_name
+	26,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
+	27,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
+	28,  // 29: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
+	29,  // 30: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
+	30,  // 31: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
+	39,  // 32: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	40,  // 33: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	41,  // 34: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	42,  // 35: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	43,  // 36: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	44,  // 37: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
+	15,  // 39: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
+	18,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	52,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	51,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	23,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	24,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	25,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	31,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	32,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	38,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	33,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	34,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	37,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	35,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	36,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	85,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	86,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	87,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	88,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	89,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	90,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	91,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	49,  // 61: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	50,  // 62: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 63: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	80,  // 64: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	92,  // 65: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	93,  // 66: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	94,  // 67: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	6,   // 68: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	63,  // 69: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	64,  // 70: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	65,  // 71: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	82,  // 72: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	83,  // 73: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 74: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	95,  // 75: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	47,  // 76: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	96,  // 77: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	97,  // 78: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	79,  // 79: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	97,  // 80: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	98,  // 81: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	47,  // 82: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 83: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	99,  // 84: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
+	17,  // 85: blixard.log.v1.FoundOp.orphaned:type_name -> blixard.log.v1.FoundVM
+	100, // 86: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	47,  // 87: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	95,  // 88: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	101, // 89: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	102, // 90: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	103, // 91: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	97,  // 92: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	97,  // 93: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
+	104, // 94: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
+	105, // 95: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	106, // 96: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 97: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	106, // 98: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	55,  // 99: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	107, // 100: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	108, // 101: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	109, // 102: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	100, // 103: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	110, // 104: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	111, // 105: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	112, // 106: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	113, // 107: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	114, // 108: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	115, // 109: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	116, // 110: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	57,  // 111: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	117, // 112: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	1,   // 113: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	118, // 114: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	119, // 115: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	120, // 116: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 117: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	68,  // 118: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	121, // 119: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	122, // 120: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	123, // 121: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	95,  // 122: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	124, // 123: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	125, // 124: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	126, // 125: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	127, // 126: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	128, // 127: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	129, // 128: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	130, // 129: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	120, // 130: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	131, // 131: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	132, // 132: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	69,  // 133: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	95,  // 134: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	98,  // 135: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	75,  // 136: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	133, // 137: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	122, // 138: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	78,  // 139: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	81,  // 140: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	141, // [141:141] is the sub-list for method output_type
+	141, // [141:141] is the sub-list for method input_type
+	141, // [141:141] is the sub-list for extension type_name
+	141, // [141:141] is the sub-list for extension extendee
+	0,   // [0:141] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8208,7 +8144,6 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SessionOp)(nil),
 		(*Command_SetSettings)(nil),
 		(*Command_Drain)(nil),
-		(*Command_RestoreNode)(nil),
 		(*Command_CreateNetwork)(nil),
 		(*Command_DeleteNetwork)(nil),
 		(*Command_AllowHostPorts)(nil),
@@ -8258,7 +8193,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[17].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[66].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8279,7 +8214,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   82,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17874) + uint(17874-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17769) + uint(17769-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -99,8 +99,6 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.SetSettings.SizeWire())
 	case *Command_Drain:
 		n += 2 + protowire.SizeBytes(o.Drain.SizeWire())
-	case *Command_RestoreNode:
-		n += 2 + protowire.SizeBytes(o.RestoreNode.SizeWire())
 	case *Command_CreateNetwork:
 		n += 2 + protowire.SizeBytes(o.CreateNetwork.SizeWire())
 	case *Command_DeleteNetwork:
@@ -377,13 +375,6 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 482)
-	case *Command_RestoreNode:
-		{
-			end := i
-			i = o.RestoreNode.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 490)
 	case *Command_CreateNetwork:
 		{
 			end := i
@@ -858,9 +849,6 @@ func (x *Command) ReadWire(r wire.Reader) {
 		case 482:
 			r.Require(x.Op == nil)
 			x.Op = &Command_Drain{wire.ReadInto(new(DrainOp), r.Nested())}
-		case 490:
-			r.Require(x.Op == nil)
-			x.Op = &Command_RestoreNode{wire.ReadInto(new(RestoreNodeOp), r.Nested())}
 		case 642:
 			r.Require(x.Op == nil)
 			x.Op = &Command_CreateNetwork{wire.ReadInto(new(CreateNetworkOp), r.Nested())}
@@ -1081,8 +1069,6 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_SetSettings{o.SetSettings.DeepCopy()}
 	case *Command_Drain:
 		x.Op = &Command_Drain{o.Drain.DeepCopy()}
-	case *Command_RestoreNode:
-		x.Op = &Command_RestoreNode{o.RestoreNode.DeepCopy()}
 	case *Command_CreateNetwork:
 		x.Op = &Command_CreateNetwork{o.CreateNetwork.DeepCopy()}
 	case *Command_DeleteNetwork:
@@ -1280,10 +1266,6 @@ func (x *Command) EqualTo(y *Command) bool {
 		}
 	case *Command_Drain:
 		if p, ok := y.Op.(*Command_Drain); !ok || !(o.Drain.EqualTo(p.Drain)) {
-			return false
-		}
-	case *Command_RestoreNode:
-		if p, ok := y.Op.(*Command_RestoreNode); !ok || !(o.RestoreNode.EqualTo(p.RestoreNode)) {
 			return false
 		}
 	case *Command_CreateNetwork:
@@ -5266,65 +5248,6 @@ func (x *DrainOp) EqualTo(y *DrainOp) bool {
 	return x.Name == y.Name &&
 		x.Parallel == y.Parallel &&
 		x.StopLocal == y.StopLocal &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *RestoreNodeOp) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *RestoreNodeOp) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if len(x.Name) > 0 {
-		i = wire.PutString(b, i, x.Name)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *RestoreNodeOp) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Name = r.Text()
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *RestoreNodeOp) ShallowCopy() *RestoreNodeOp {
-	if x == nil {
-		return nil
-	}
-	return &RestoreNodeOp{
-		Name:          x.Name,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *RestoreNodeOp) DeepCopy() *RestoreNodeOp {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *RestoreNodeOp) EqualTo(y *RestoreNodeOp) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

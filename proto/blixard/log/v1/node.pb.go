@@ -1439,13 +1439,13 @@ func (x *Absence) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// Drain is the order to empty a node. The order holds until RestoreNodeOp, so a VM that cannot move
+// Drain is the order to empty a node. The order holds until an uncordon, so a VM that cannot move
 // now moves later.
 type Drain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of VMs that may move at a time.
 	Parallel uint32 `protobuf:"varint,1,opt,name=parallel,proto3" json:"parallel,omitempty"`
-	// VMs with on_host_loss wait are stopped in place until RestoreNodeOp.
+	// VMs with on_host_loss wait are stopped in place until an uncordon.
 	StopLocal bool                   `protobuf:"varint,2,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The number of VMs that have left.

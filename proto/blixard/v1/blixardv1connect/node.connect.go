@@ -46,8 +46,6 @@ const (
 	NodeServiceUncordonNodeProcedure = "/blixard.v1.NodeService/UncordonNode"
 	// NodeServiceDrainNodeProcedure is the fully-qualified name of the NodeService's DrainNode RPC.
 	NodeServiceDrainNodeProcedure = "/blixard.v1.NodeService/DrainNode"
-	// NodeServiceRestoreNodeProcedure is the fully-qualified name of the NodeService's RestoreNode RPC.
-	NodeServiceRestoreNodeProcedure = "/blixard.v1.NodeService/RestoreNode"
 	// NodeServicePlanNodeDrainProcedure is the fully-qualified name of the NodeService's PlanNodeDrain
 	// RPC.
 	NodeServicePlanNodeDrainProcedure = "/blixard.v1.NodeService/PlanNodeDrain"
@@ -74,12 +72,11 @@ type NodeServiceClient interface {
 	UpdateNode(context.Context, *v1.UpdateNodeRequest) (*v1.Node, error)
 	// CordonNode keeps new VMs off a node. Its VMs continue to run.
 	CordonNode(context.Context, *v1.CordonNodeRequest) (*v1.Node, error)
-	// UncordonNode allows new VMs on a node.
+	// UncordonNode ends a cordon or a drain. VMs that the drain has stopped start again, and VMs that
+	// have moved stay where they are.
 	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
-	// RestoreNode ends a drain. VMs that have moved stay where they are.
-	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
 	// RehearseLoss returns what would happen if nodes were lost now. It changes nothing.
@@ -148,12 +145,6 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("DrainNode")),
 			connect.WithClientOptions(opts...),
 		),
-		restoreNode: connect.NewClient[v1.RestoreNodeRequest, v1.Node](
-			httpClient,
-			baseURL+NodeServiceRestoreNodeProcedure,
-			connect.WithSchema(nodeServiceMethods.ByName("RestoreNode")),
-			connect.WithClientOptions(opts...),
-		),
 		planNodeDrain: connect.NewClient[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse](
 			httpClient,
 			baseURL+NodeServicePlanNodeDrainProcedure,
@@ -203,7 +194,6 @@ type nodeServiceClient struct {
 	cordonNode     *connect.Client[v1.CordonNodeRequest, v1.Node]
 	uncordonNode   *connect.Client[v1.UncordonNodeRequest, v1.Node]
 	drainNode      *connect.Client[v1.DrainNodeRequest, v1.Node]
-	restoreNode    *connect.Client[v1.RestoreNodeRequest, v1.Node]
 	planNodeDrain  *connect.Client[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse]
 	rehearseLoss   *connect.Client[v1.RehearseLossRequest, v1.RehearseLossResponse]
 	confirmNodeOff *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
@@ -260,15 +250,6 @@ func (c *nodeServiceClient) UncordonNode(ctx context.Context, req *v1.UncordonNo
 // DrainNode calls blixard.v1.NodeService.DrainNode.
 func (c *nodeServiceClient) DrainNode(ctx context.Context, req *v1.DrainNodeRequest) (*v1.Node, error) {
 	response, err := c.drainNode.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RestoreNode calls blixard.v1.NodeService.RestoreNode.
-func (c *nodeServiceClient) RestoreNode(ctx context.Context, req *v1.RestoreNodeRequest) (*v1.Node, error) {
-	response, err := c.restoreNode.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -334,12 +315,11 @@ type NodeServiceHandler interface {
 	UpdateNode(context.Context, *v1.UpdateNodeRequest) (*v1.Node, error)
 	// CordonNode keeps new VMs off a node. Its VMs continue to run.
 	CordonNode(context.Context, *v1.CordonNodeRequest) (*v1.Node, error)
-	// UncordonNode allows new VMs on a node.
+	// UncordonNode ends a cordon or a drain. VMs that the drain has stopped start again, and VMs that
+	// have moved stay where they are.
 	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
-	// RestoreNode ends a drain. VMs that have moved stay where they are.
-	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
 	// RehearseLoss returns what would happen if nodes were lost now. It changes nothing.
@@ -404,12 +384,6 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("DrainNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceRestoreNodeHandler := connect.NewUnaryHandlerSimple(
-		NodeServiceRestoreNodeProcedure,
-		svc.RestoreNode,
-		connect.WithSchema(nodeServiceMethods.ByName("RestoreNode")),
-		connect.WithHandlerOptions(opts...),
-	)
 	nodeServicePlanNodeDrainHandler := connect.NewUnaryHandlerSimple(
 		NodeServicePlanNodeDrainProcedure,
 		svc.PlanNodeDrain,
@@ -462,8 +436,6 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceUncordonNodeHandler.ServeHTTP(w, r)
 		case NodeServiceDrainNodeProcedure:
 			nodeServiceDrainNodeHandler.ServeHTTP(w, r)
-		case NodeServiceRestoreNodeProcedure:
-			nodeServiceRestoreNodeHandler.ServeHTTP(w, r)
 		case NodeServicePlanNodeDrainProcedure:
 			nodeServicePlanNodeDrainHandler.ServeHTTP(w, r)
 		case NodeServiceRehearseLossProcedure:
@@ -507,10 +479,6 @@ func (UnimplementedNodeServiceHandler) UncordonNode(context.Context, *v1.Uncordo
 
 func (UnimplementedNodeServiceHandler) DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.DrainNode is not implemented"))
-}
-
-func (UnimplementedNodeServiceHandler) RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.RestoreNode is not implemented"))
 }
 
 func (UnimplementedNodeServiceHandler) PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error) {

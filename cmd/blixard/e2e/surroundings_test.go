@@ -15,6 +15,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -168,6 +169,17 @@ func TestFullWritableLayerCanBeCleanedUp(t *testing.T) {
 	c.expectScripts("full", [2]string{`rm /many/1 && touch /file && echo writable`, "writable"})
 	if r := c.Run("logs", "full"); !regexp.MustCompile(`(?m)^blixard: warning: .*/etc/hosts`).MatchString(r.err) {
 		t.Errorf("the log lacks the warning: %v", r)
+	}
+
+	// A client that does not ask for the marks of standard error gets none.
+	stream := orPanic(c.Client().API.VM.StreamVMLogs(testContext(t), &blixardv1.StreamVMLogsRequest{Name: "full"}))
+	defer stream.Close()
+	var log []byte
+	for stream.Receive() {
+		log = append(log, stream.Msg().Data...)
+	}
+	if !regexp.MustCompile(`(?m)^blixard: warning: `).Match(log) {
+		t.Errorf("the unmarked log lacks the warning: %q, %v", log, stream.Err())
 	}
 }
 

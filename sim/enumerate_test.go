@@ -16,6 +16,7 @@ func TestCrashAtEveryPointOfACreate(t *testing.T) {
 }
 
 func TestCrashAtEveryPointOfAnElection(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	crashEverywhere(t, "leader")
 }
 

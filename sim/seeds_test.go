@@ -17,11 +17,12 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/report"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var (
 	oneSeed = flag.Uint64("seed", 0, "run this seed only, and with -v print its trace hash")
-	seeds   = flag.Uint64("seeds", 36, "how many seeds TestSeeds runs")
+	seeds   = flag.Uint64("seeds", testtier.Count(12, 36), "how many seeds TestSeeds runs")
 	first   = flag.Uint64("first", 1, "first seed")
 	profile = flag.String("profile", "",
 		"the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")
@@ -64,7 +65,7 @@ func configOf(t *testing.T, profile string, seed uint64) sim.Config {
 func runSeed(t *testing.T, profile string, seed uint64) sim.Result {
 	t.Helper()
 	run := sim.Run
-	if *oneSeed == 0 && seed%20 == 0 {
+	if *oneSeed == 0 && seed%20 == 4 { // one seed in twenty, also among the few of scripts/test
 		run = sim.RunTwice
 	}
 	r := run(configOf(t, profile, seed))

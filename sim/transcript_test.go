@@ -4,11 +4,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A seed that is written down as a transcript, printed and parsed, runs as it did.
 func TestTranscriptReproducesSeed(t *testing.T) {
-	for seed := uint64(1); seed <= 6; seed++ {
+	for seed := uint64(1); seed <= testtier.Count(2, 6); seed++ {
 		cfg := Swarm(seed)
 		cfg.Mix.Safety = min(cfg.Mix.Safety, time.Minute)
 		transcript, r := Record(cfg)

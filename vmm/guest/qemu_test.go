@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/testparams"
 	"github.com/blixard/blixard/vmm/guest/tsc"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These tests boot real guests under emulation. They need scripts/setup, and use about 4 seconds of
@@ -71,6 +72,7 @@ func TestGuestBootsServesAgentAndPowersOff(t *testing.T) {
 }
 
 func TestDeafGuestIgnoresPowerButton(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	vm := startVM(t, testparams.Params{Params: boot.Params{Name: "deaf"}, Tick: 100 * time.Millisecond, Behave: testparams.Behaviour{Kind: testparams.Deaf}})
 	vm.awaitLine("blixard-guest: up name=deaf")
 	vm.pressPowerButton()
@@ -82,12 +84,14 @@ func TestDeafGuestIgnoresPowerButton(t *testing.T) {
 }
 
 func TestGuestExitsWithCode(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	vm := startVM(t, testparams.Params{Behave: testparams.Behaviour{Kind: testparams.Exit, Code: 7}})
 	vm.awaitExit(7)
 	vm.awaitLine("blixard-guest: up")
 }
 
 func TestCrashAfterPanicsGuest(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	vm := startVM(t, testparams.Params{Tick: 100 * time.Millisecond, Behave: testparams.Behaviour{Kind: testparams.CrashAfter, After: 3 * time.Second}})
 	vm.awaitExit(0) // with -no-reboot, QEMU exits at the reset after a panic
 	vm.awaitLine("blixard-guest: tick 1")
@@ -162,7 +166,7 @@ func startVM(t *testing.T, p testparams.Params) *vm {
 // uses almost no CPU while idle. The crypto self-tests would take half a second.
 func qemuArgs(dir, kernel, initrd string, khz int, words string) []string {
 	return []string{
-		"-accel", "tcg", "-cpu", "max", "-smp", "1", "-m", "128",
+		"-accel", "tcg", "-cpu", "max,erms=off,fsrm=off,la57=off", "-smp", "1", "-m", "128",
 		"-M", "microvm,acpi=on,pit=off,pic=off", "-global", "virtio-mmio.force-legacy=false",
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-chardev", "socket,id=con,path=" + dir + "/console,server=on,wait=off,logfile=" + dir + "/console.log",

@@ -91,6 +91,10 @@ var conformance = []scenario{
 // q35Scenarios are the scenarios that depend on the machine type.
 var q35Scenarios = []string{"power button", "how guests end", "pause and resume", "snapshot and restore", "network"}
 
+// slowQEMUScenarios are left to scripts/test-slow, because each emulated boot uses seconds of CPU. The fakes still
+// run them, and the tests in cmd/blixard/e2e have real guests with a balloon, snapshots and copies.
+var slowQEMUScenarios = []string{"deaf guest and kill", "crash", "paused and stopped", "balloon", "snapshot and restore", "copies"}
+
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, d := range []struct {
@@ -117,6 +121,9 @@ func TestConformance(t *testing.T) {
 					continue
 				}
 				t.Run(s.name, func(t *testing.T) {
+					if d.name == "qemu" && slices.Contains(slowQEMUScenarios, s.name) {
+						testtier.SkipUnlessSlow(t)
+					}
 					t.Parallel()
 					r := d.rig(t)
 					for _, c := range s.requires {

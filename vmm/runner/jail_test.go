@@ -60,7 +60,7 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 func jailBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	t.Helper()
 	firecracker, jailer := fakeJail(t)
-	return newBench(t, func(c *Config) {
+	return newBench(t, onlyHypervisor(h), func(c *Config) {
 		c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: firecracker}, jailer
 	})
 }
@@ -187,24 +187,20 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 		t.Skip("only root can use Firecracker's jailer")
 	}
 	firecracker, jailer := fakeJail(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	dynamic := filepath.Join(t.TempDir(), fakevmm.Firecracker)
+	const dynamic = "bash" // plays both programs, so that their versions are equal
 	older := filepath.Join(t.TempDir(), "jailer")
-	if err := errors.Join(os.Link(self, dynamic), os.WriteFile(older, []byte("#!/bin/sh\necho Jailer v1.7.0\n"), 0o755)); err != nil {
+	if err := os.WriteFile(older, []byte("#!/bin/sh\necho Jailer v1.7.0\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	unable := writeScript(t, `[ "$1" = --version ] && exec echo Jailer v1.16.1; echo Failed to pivot root >&2; exit 1`)
-	base := newBench(t).cfg
+	base := newBench(t, onlyHypervisor(firecrackerKind)).cfg
 	for _, c := range []struct{ users, program, jailer, why string }{
 		{testUsers, firecracker, noJailer, "turned off"},
 		{"", firecracker, jailer, "--vm-users"},
 		{testUsers, firecracker, jailer + "-not", "install the jailer of Firecracker's release"},
 		{testUsers, firecracker, older, `has version "1.7.0"`},
 		{testUsers, firecracker, unable, "can't create a jail on this host: exit status 1: Failed to pivot root"},
-		{testUsers, dynamic, jailer, "linked dynamically"},
+		{testUsers, dynamic, dynamic, "linked dynamically"},
 	} {
 		t.Run(c.why, func(t *testing.T) {
 			cfg := base

@@ -155,9 +155,14 @@ func fakeBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	if err := os.Link(self, fake); err != nil { // a symlink would lead through directories that other users cannot enter
 		t.Fatal(err)
 	}
-	b := newBench(t, func(c *Config) { c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: fake}, noJailer })
+	b := newBench(t, onlyHypervisor(h), func(c *Config) { c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: fake}, noJailer })
 	if b.h.installed(h).driver == nil {
 		t.Fatal("the host has not found the fake")
 	}
 	return b
+}
+
+// onlyHypervisor allows one hypervisor, and programs. Otherwise the host would run QEMU twice each time that it is opened.
+func onlyHypervisor(h blixardv1.Hypervisor) func(*Config) {
+	return func(c *Config) { c.Hypervisors = []blixardv1.Hypervisor{h, blixardv1.Hypervisor_HYPERVISOR_PROCESS} }
 }

@@ -17,3 +17,11 @@ func SkipUnlessSlow(t testing.TB) {
 		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
 	}
 }
+
+// Count returns the number of seeds or rounds that a test runs: usual in scripts/test, and slow in scripts/test-slow.
+func Count(usual, slow uint64) uint64 {
+	if IsSlow() {
+		return slow
+	}
+	return usual
+}

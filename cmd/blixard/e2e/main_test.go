@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 	// These tests mostly wait for leases and boots, so they need more parallelism than a small machine
 	// has cores.
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		f.Value.Set("5")
+		f.Value.Set("7")
 	}
 	if os.Getenv("BLIXARD_KVM") == "" { // probing KVM would take seconds per daemon
 		os.Setenv("BLIXARD_KVM", "no")

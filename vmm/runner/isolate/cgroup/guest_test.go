@@ -182,7 +182,7 @@ func boundsInAGuest(t *testing.T) string {
 	if err := errors.Join(guest.Write(initrd, guest.Files(program, nil)), initrd.Close()); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(qemu, "-accel", "tcg", "-cpu", "max", "-smp", "1", "-m", "512",
+	cmd := exec.Command(qemu, "-accel", "tcg", "-cpu", "max,erms=off,fsrm=off,la57=off", "-smp", "1", "-m", "512",
 		"-M", "microvm,acpi=on,pit=off,pic=off", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-serial", "stdio", "-kernel", kernel, "-initrd", initrd.Name(),
 		"-append", fmt.Sprintf("console=ttyS0 quiet tsc_early_khz=%d tsc=reliable nokaslr mitigations=off cryptomgr.notests panic=-1 reboot=t", khz))

@@ -596,10 +596,14 @@ func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 	case "PUT /api/v1/vm.resume":
 		refused = f.setState("Running")
 	case "PUT /actions", "PUT /api/v1/vm.power-button":
+		// The answer goes first, because the fake guest ends this process at once.
+		w.WriteHeader(http.StatusNoContent)
+		_ = http.NewResponseController(w).Flush() // fails only if the client has left
 		select {
 		case f.button <- struct{}{}:
 		default:
 		}
+		return
 	case "GET /api/v1/vm.counters":
 		// The guest writes one block per tick.
 		all := map[string]map[string]uint64{"_net0": {"tx_bytes": 1}}

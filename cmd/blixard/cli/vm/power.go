@@ -165,7 +165,7 @@ func warnAboutNetwork(s *session.Session, vm *blixardv1.VM, prefix string) {
 
 // GraceFlag is the flag of the commands that shut down a guest.
 type GraceFlag struct {
-	Time *uint `short:"t" placeholder:"SECONDS" help:"Time to shut down before the VM is killed, at most 600 (default: its --stop-grace)."`
+	Time *uint `short:"t" placeholder:"SECONDS" help:"Time to shut down before the VM is killed, at most 600 (default: its --stop-timeout)."`
 }
 
 // grace returns the value of the flag, or nil, and gives the session that much more time.

@@ -81,9 +81,9 @@ func explainRefusedRestore(name string, err error) error {
 	f := *failure.AsFailure(err)
 	f.What = "can't restore " + name + ": " + client.ErrorDetail(err).Message
 	if rest := otherPortAdvice.ReplaceAllString(f.Next, ""); strings.HasPrefix(rest, ", or ") {
-		f.Next = fmt.Sprintf("%s; after the restore, 'blixard vm update %s --restart -p HOST:GUEST' changes the port", rest[len(", or "):], name)
+		f.Next = fmt.Sprintf("%s; after the restore, 'blixard vm update %s --now -p HOST:GUEST' changes the port", rest[len(", or "):], name)
 	} else {
-		f.Next = "change the port of the original VM with 'blixard vm update NAME --restart -p HOST:GUEST', and back it up again"
+		f.Next = "change the port of the original VM with 'blixard vm update NAME --now -p HOST:GUEST', and back it up again"
 	}
 	return &f
 }

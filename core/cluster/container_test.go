@@ -206,12 +206,12 @@ func referenceSpec(reference string) *blixardv1.VMSpec {
 func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
 	s := containerScene(t)
 	s.addImage("2", &logv1.ContainerConfig{References: []string{"base:latest"}})
-	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.boot.reference", text.ContainerMissing, "none")
-	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.boot.args", text.ContainerHasNoCommand, "base")
+	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.image.reference", text.ContainerMissing, "none")
+	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.image.args", text.ContainerHasNoCommand, "base")
 	image := s.runVM("app", referenceSpec("web")).Spec.GetBoot()
 	wantFields(t, image, fields{"Kernel": fileNamed("b"), "Initrd": fileNamed("c"), "Disks.0.Source": fileNamed("1")})
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e")}})
-	s.refuseField(updateCmd("app", referenceSpec("none")), codePrecondition, "spec.boot.reference", text.ContainerMissing, "none")
+	s.refuseField(updateCmd("app", referenceSpec("none")), codePrecondition, "spec.image.reference", text.ContainerMissing, "none")
 	wantProto(t, s.accept(updateCmd("app", referenceSpec("web:latest"))).GetVm().Spec.GetBoot(), image)
 	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetBoot().Kernel, fileNamed("d"))
 }
@@ -374,7 +374,7 @@ func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
 	data := s.runVM("db", referenceSpec("db:2")).Spec.Volumes[0]
 	both := s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes
 	wantProto(t, both[0], data)
-	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.boot.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
+	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.image.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
 	s.accept(&logv1.RollbackVMOp{Name: "db"})
 	wantProto(t, s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes[1], both[1])
 	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}}).GetVm()

@@ -94,7 +94,7 @@ func TestPowerOrdersStopStartAndRestart(t *testing.T) {
 	stop, start := &logv1.PowerOp{Name: "web"}, &logv1.PowerOp{Name: "web", Run: true}
 	s.refuse(&logv1.PowerOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
 	wantProto(t, s.ignore(start).GetVm(), s.VM("web"))
-	s.accept(edited(start, fields{"RestartPolicy": true}))
+	s.accept(edited(start, fields{"Restart": true}))
 	s.wantEvents(event{"VMRestartOrdered", "web", "ant", text.RestartOrdered.With()})
 	mark := &logv1.RestartMark{Incarnation: s.VM("web").Placement.Incarnation.Index, Attempt: 4, Revision: s.index}
 	s.accept(stop)
@@ -116,7 +116,7 @@ func TestPowerClearsWhatItSupersedes(t *testing.T) {
 		{nil, fields{"Restore.Clone": true}, fields{"Restore.Name": "monday"}},
 		{fields{"Run": true}, nil, fields{"Paused": true, "Restore.Name": "monday", "HostLoss": nil, "StartFailures": nil}},
 		{fields{"Run": true}, fields{"Placement.Held": true}, fields{"Status.Phase": vmFailed}},
-		{fields{"Run": true, "RestartPolicy": true}, nil, fields{"Paused": false, "Restore": nil, "HostLoss": nil}},
+		{fields{"Run": true, "Restart": true}, nil, fields{"Paused": false, "Restore": nil, "HostLoss": nil}},
 	} {
 		s := base.fork()
 		s.editVM("web", c.vm)

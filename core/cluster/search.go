@@ -91,7 +91,8 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	return nil
 }
 
-// recordWhetherRun records what found files show about a VM, even if they don't have its disks.
+// recordWhetherRun updates a VM's record in a restored cluster from the files that a host has found. Even
+// without the disks, the files show whether the VM has run since the backup, or was only arriving.
 func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	switch index := f.Incarnation.GetIndex(); {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move

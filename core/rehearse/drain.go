@@ -17,7 +17,8 @@ type Copy struct {
 	Leaves bool
 }
 
-// DrainCopies returns what becomes of the copies on hosts that are drained together.
+// DrainCopies rehearses a drain of several hosts without changing the cluster, and predicts where their
+// copies of replicated volumes would move.
 func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 	r := New(frozen)
 	for _, n := range nodes {

@@ -206,7 +206,7 @@ func (w scraped) firingAlerts(t *testing.T, r alertRule) (list []string) {
 	return list
 }
 
-// Querier implements promstorage.Queryable.
+// Querier lets PromQL select from the scraped series, regardless of the time range.
 func (w scraped) Querier(_, _ int64) (promstorage.Querier, error) {
 	return &promstorage.MockQuerier{SelectMockFunction: func(_ bool, _ *promstorage.SelectHints, match ...*labels.Matcher) promstorage.SeriesSet {
 		set := &seriesSet{}

@@ -79,7 +79,8 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 // ownVolumeName matches the name of a volume that holds a VM's disk: VM.DISK.UID.
 var ownVolumeName = regexp.MustCompile(`^[\w.-]{1,63}\.[\w.-]{1,64}\.[0-9-]{1,41}$`)
 
-// validateVolumeName checks the name of an existing volume.
+// validateVolumeName returns an API error unless a request's name can refer to an existing volume. It also
+// accepts the generated name of a VM's own disk.
 func validateVolumeName(name string) error {
 	if ownVolumeName.MatchString(name) {
 		return nil

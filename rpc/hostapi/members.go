@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// memberService implements MemberService.
+// memberService answers the calls with which nodes join the cluster and get certificates and tickets (MemberService).
 type memberService struct {
 	store   backend.Store
 	changes *gate.Submitter

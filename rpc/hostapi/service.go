@@ -29,7 +29,7 @@ type Host struct {
 	Migrations Migrations
 }
 
-// service implements HostService.
+// service answers the calls for the logs, disks and artifacts on this host (HostService).
 type service struct {
 	store backend.Store
 	host  Host

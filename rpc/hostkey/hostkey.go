@@ -62,7 +62,7 @@ func (k Key) AgeRecipient() string {
 	return encodeBech32("age", private.PublicKey().Bytes())
 }
 
-// encodeBech32 implements BIP 173.
+// encodeBech32 returns data as text with a prefix and a checksum, in the format of BIP 173.
 func encodeBech32(prefix string, data []byte) string {
 	groups := make([]byte, (len(data)*8+4)/5+6) // of five bits; the last six are the checksum
 	for bit := range len(data) * 8 {

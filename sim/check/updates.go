@@ -108,7 +108,8 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	change.CheckKeptWritableLayers(ck.history[was.Uid])
 }
 
-// withCopies returns a spec with a number of copies, unless it has one.
+// withCopies returns the spec that the checker of updates expects after a rollback: if the restored spec sets
+// no number of copies, the VM keeps its current number.
 func withCopies(spec *blixardv1.VMSpec, copies uint32) *blixardv1.VMSpec {
 	spec = logv1.Clone(spec)
 	spec.Copies = cmp.Or(spec.Copies, copies)

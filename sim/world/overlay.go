@@ -66,7 +66,8 @@ type HolderStepped struct {
 
 func (HolderStepped) isEvent() {}
 
-// HolderStepped implements lan.Machine.
+// HolderStepped shows the checkers a step of the simulated machine's holder of floating addresses, and
+// reports any effect to the cluster.
 func (m *Machine) HolderStepped(step lan.Step) {
 	if Emit(m.w, HolderStepped{m, step}); len(step.Actions) > 0 || step.Answered.IsValid() {
 		m.reportNetwork()
@@ -76,7 +77,7 @@ func (m *Machine) HolderStepped(step lan.Step) {
 // IsAsleep reports whether the machine is suspended.
 func (m *Machine) IsAsleep() bool { return m.AsleepUntil > m.w.Now }
 
-// Neighbours implements lan.Machine.
+// Neighbours returns the other machines on the simulated LAN that are awake and that this one can reach.
 func (m *Machine) Neighbours() (list []*lan.Host) {
 	for _, other := range m.w.Machines {
 		if other != m && !other.IsAsleep() && m.w.Net.IsConnected(m.Index, other.Index) {

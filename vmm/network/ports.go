@@ -30,7 +30,7 @@ func CheckPortsFree(spec *blixardv1.VMSpec) error {
 	return nil
 }
 
-// tryPort opens a port, and closes it again.
+// tryPort tests whether a port that a VM publishes is free on this host, by listening on it briefly.
 func tryPort(p *blixardv1.PortForward) error {
 	at := net.JoinHostPort(p.Address, strconv.FormatUint(uint64(p.HostPort), 10))
 	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {

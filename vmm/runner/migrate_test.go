@@ -106,7 +106,7 @@ func (r *migrationFixture) atStep(name string, f func()) {
 	}
 }
 
-// openMigration implements Config.OpenMigration with a socket pair that can be cut.
+// openMigration connects the source to the target with a socket pair that can be cut.
 func (r *migrationFixture) openMigration(ctx context.Context, p MigrationStream) (migrate.Stream, error) {
 	p.Node = sourceNode // as the target's node sees it
 	carry, err := r.to.h.Admit(ctx, p)

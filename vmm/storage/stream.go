@@ -59,10 +59,11 @@ type RawDisk interface {
 	SkipHole(offset int64) (int64, error)
 }
 
-// SparseFile implements RawDisk.
+// SparseFile is a raw disk in a local file, whose holes a reader can skip.
 type SparseFile struct{ *os.File }
 
-// SkipHole implements RawDisk.
+// SkipHole returns the offset of the disk file's next data, or math.MaxInt64 if only a hole follows. It skips
+// nothing if the file system can't find holes.
 func (f SparseFile) SkipHole(offset int64) (int64, error) {
 	switch data, err := f.Seek(offset, unix.SEEK_DATA); {
 	case errors.Is(err, unix.ENXIO):

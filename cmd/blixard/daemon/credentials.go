@@ -138,7 +138,7 @@ func contactsOf(servers []*logv1.Node) (list []mtls.Contact) {
 	return list
 }
 
-// distrusts implements mtls.TLS.Distrusts.
+// distrusts reports whether key belongs to a stored server that may have been evicted, so that TLS must reject it.
 func (d *daemon) distrusts(key string) bool {
 	servers := d.Status().Servers
 	if len(servers) < 2 || !slices.ContainsFunc(servers, func(n *logv1.Node) bool { return n.Key == key }) || key == d.tls.Key() {

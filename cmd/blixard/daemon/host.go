@@ -31,7 +31,7 @@ func (l localHost) runner() (*runner.Host, error) {
 	return nil, errNoHost
 }
 
-// ReachedHosts implements api.Membership.
+// ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no runner.
 func (d *daemon) ReachedHosts() []uint64 {
 	if h, err := (localHost{d}).runner(); err == nil {
 		return h.ReachedPeers()

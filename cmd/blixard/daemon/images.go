@@ -69,8 +69,7 @@ func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, erro
 	return hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), accept, SetupCache())
 }
 
-// findKernel implements api.Containers.Kernel. findKernel packs a kernel of this machine with the
-// guest agent, and verifies it with a test boot.
+// findKernel packs a kernel of this machine with the guest agent, and verifies it with a test boot.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 	program, err := ReadAgent()
 	if err != nil {

@@ -30,7 +30,8 @@ import (
 // invitationFile returns the file with the hash of the invitation with which the node has joined.
 func (d *daemon) invitationFile() string { return filepath.Join(d.cfg.DataDir, "invitation") }
 
-// Join implements api.Membership. Until a server admits the node, a failure leaves the node as it was.
+// Join makes this node a member of an existing cluster. Until a server admits the node, a failure leaves the
+// node as it was.
 func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()

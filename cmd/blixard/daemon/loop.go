@@ -126,7 +126,7 @@ func sendTicks(in *inbox, stop <-chan struct{}) {
 	}
 }
 
-// bootClock implements core.Clock with CLOCK_BOOTTIME.
+// bootClock gives the node the time of CLOCK_BOOTTIME, which continues while the machine is suspended.
 type bootClock struct{}
 
 func (bootClock) Now() int64 {

@@ -20,7 +20,8 @@ import (
 
 var errNoNix = errors.New("this node is not a host with Nix")
 
-// ExportClosure implements hostapi.Nix.
+// ExportClosure writes the closure of a path in this node's Nix store. It returns fs.ErrNotExist if the node
+// doesn't hold the path.
 func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Writer) error {
 	live := l.daemon.live.Load()
 	if live == nil || live.builder == nil {
@@ -33,7 +34,8 @@ func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Wr
 	return err
 }
 
-// EvaluateFlake implements hostapi.Nix.
+// EvaluateFlake lists the selected VMs of a flake with this node's Nix. It fetches a packed flake from other
+// nodes if necessary.
 func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
 	d, flake := l.daemon, req.Flake
 	live := d.live.Load()

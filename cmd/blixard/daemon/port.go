@@ -56,7 +56,7 @@ const addressFileName = "address"
 
 func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, addressFileName) }
 
-// OpenPort implements api.Membership.
+// OpenPort makes the daemon reachable from other machines, and publishes its address if it is in a cluster.
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()

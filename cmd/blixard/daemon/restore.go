@@ -23,8 +23,8 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Restore implements api.Membership. The node must be in no cluster, or be a member in the backup. A
-// member keeps its identity and the data of its VMs.
+// Restore starts a cluster from a backup on this node. The node must be in no cluster, or be a member in the
+// backup. A member keeps its identity and the data of its VMs.
 func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
@@ -130,7 +130,8 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 	})
 }
 
-// UnrestoredNodes implements api.Membership.
+// UnrestoredNodes contacts the hosts that have not rejoined since a restore, and describes those that respond
+// from an earlier generation of the cluster.
 func (d *daemon) UnrestoredNodes(ctx context.Context, state *cluster.State) []string {
 	silent, _ := state.OldHosts()
 	m := state.Meta()
@@ -152,7 +153,7 @@ func (d *daemon) describeResponding(ctx context.Context, nodes []*logv1.Node, li
 	return alive
 }
 
-// Rejoin implements api.Membership.
+// Rejoin asks a server of the restored cluster to readmit this node, which has survived from an earlier generation.
 func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()

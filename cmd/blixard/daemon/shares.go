@@ -13,7 +13,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// grantShare implements rpc.Config.GrantShare.
+// grantShare records on this host that VMs may use a shared directory with the rights of the user who calls
+// on the local socket.
 func (l localHost) grantShare(share *blixardv1.Share, peer socket.Peer, validateOnly bool) error {
 	h, err := l.runner()
 	if err != nil {

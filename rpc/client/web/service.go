@@ -21,7 +21,7 @@ type Deployer interface {
 	Deploy(req *webv1.DeployRequest, output io.Writer) error
 }
 
-// service implements WebService.
+// service answers the web console's own calls (WebService): logging in, listing specs and deploying.
 type service struct {
 	Config
 	code, token string

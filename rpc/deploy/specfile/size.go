@@ -60,7 +60,7 @@ func formatSize(bytes uint64) string {
 // positive multiple of 1 MiB. A number without a unit means MiB.
 type Size uint64
 
-// UnmarshalText implements [encoding.TextUnmarshaler].
+// UnmarshalText parses a size from a flag. The size must be a positive multiple of 1MiB.
 func (s *Size) UnmarshalText(text []byte) error {
 	bytes, err := parseSizeFlag(string(text), "MiB")
 	if err != nil {
@@ -82,7 +82,7 @@ func (s Size) MiB() uint64 { return uint64(s) >> 20 }
 // Bytes is a flag for an amount of data, with the units of a file. A number without a unit means bytes.
 type Bytes uint64
 
-// UnmarshalText implements [encoding.TextUnmarshaler].
+// UnmarshalText parses a number of bytes from a flag.
 func (b *Bytes) UnmarshalText(text []byte) error {
 	bytes, err := parseSizeFlag(string(text), "B")
 	if err != nil {

@@ -67,7 +67,8 @@ var (
 	ErrUnreadable = fmt.Errorf("%w: a sector is unreadable", ErrIO)
 )
 
-// file implements replica.Mirror. The first value of each sector is durable, and the others are in the cache.
+// file is the simulated disk file of one copy. The first value of each sector is durable, and the others are
+// in the cache.
 type file struct {
 	owner *Copy
 	history

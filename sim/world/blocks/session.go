@@ -241,7 +241,7 @@ func (s *Session) read() {
 	}
 }
 
-// Fetched implements replica.Effects.
+// Fetched checks a sector that a simulated guest has read from another copy, and reports a wrong value as lost data.
 func (s *Session) Fetched(id uint64, data []byte) {
 	if !s.isRunning() {
 		panic("blocks: a fetch is answered after the end of its session")
@@ -275,7 +275,7 @@ func (s *Session) flush() {
 	}
 }
 
-// Send implements replica.Effects.
+// Send queues the writer's message on the simulated stream to a mirror.
 func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
 	t := s.streamTo(id)
 	t.messages = append(t.messages, m)
@@ -284,7 +284,7 @@ func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
 	}
 }
 
-// HangUp implements replica.Effects. Messages that are under way may still arrive.
+// HangUp closes the simulated stream to a mirror. Messages that are under way may still arrive.
 func (s *Session) HangUp(id *logv1.CopyID) {
 	if t := s.streamTo(id); t != nil {
 		t.deadline = s.copy.Host.BootTime() + lingerTime
@@ -292,7 +292,7 @@ func (s *Session) HangUp(id *logv1.CopyID) {
 	}
 }
 
-// Sync implements replica.Effects.
+// Sync makes the writer's simulated file durable after a random delay, and then passes the result to the writer.
 func (s *Session) Sync(number uint64) {
 	host, p := s.copy.Host, s.copy.file.end()
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
@@ -309,13 +309,13 @@ func (s *Session) Sync(number uint64) {
 	})
 }
 
-// Propose implements replica.Effects.
+// Propose stores the writer's change to the in-sync copies for the next report of the simulated host.
 func (s *Session) Propose(c *logv1.InSyncChange) {
 	s.proposal = c
 	s.copy.Host.Changed()
 }
 
-// Open implements replica.Effects.
+// Open records the start of the session in the ledger, and lets the simulated guest begin to read and write.
 func (s *Session) Open() {
 	if !s.isRunning() || s.IsOpen {
 		panic("blocks: a session opens twice, or after its end")
@@ -327,7 +327,7 @@ func (s *Session) Open() {
 	}
 }
 
-// Complete implements replica.Effects.
+// Complete acknowledges the simulated guest's oldest flush. It panics if flushes complete out of order.
 func (s *Session) Complete(id uint64) {
 	if s.Flushes++; id != uint64(s.Flushes) || !s.isRunning() {
 		panic("blocks: a flush completes out of order, or after the end of its session")
@@ -348,7 +348,8 @@ func (s *Session) acknowledge(p position) {
 	}
 }
 
-// End implements replica.Effects. A clean end acknowledges all writes, because a live migration relies on that.
+// End finishes the session of a simulated writer. A clean end acknowledges all writes, because a live
+// migration relies on that.
 func (s *Session) End(err error) {
 	if !s.isRunning() {
 		panic("blocks: a session ends twice")

@@ -230,7 +230,7 @@ func (f *file) falsify(r *logv1.VolumeReport) {
 	r.Error = chance.Pick(f.rand, "", "a lie")
 }
 
-// CloneFiles implements world.Replicator.
+// CloneFiles gives the clone of a simulated machine its own content and label for each copy on the original.
 func (k *keeper) CloneFiles(original, clone *world.Machine) {
 	for _, f := range k.files[original] {
 		if f.isRemoved() {

@@ -106,7 +106,7 @@ func (f *file) follow() {
 	}
 }
 
-// runningGuest implements blocks.Guest.
+// runningGuest presents a simulated guest as the user of a replicated volume (blocks.Guest).
 type runningGuest struct{ *world.Guest }
 
 func (g runningGuest) MayWrite() bool {

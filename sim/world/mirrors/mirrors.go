@@ -63,7 +63,7 @@ type (
 	}
 )
 
-// keeper implements world.Replicator.
+// keeper manages the copies of replicated volumes on all simulated machines. It is the world's Replicator.
 type keeper struct {
 	w       *world.World
 	files   map[*world.Machine][]*file
@@ -142,7 +142,7 @@ func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
 	return f
 }
 
-// CreateMirror implements world.Replicator.
+// CreateMirror creates an empty copy of a volume on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	id := fileID{o.Uid, m.ID, o.Copy}
 	if o.Made || k.created[id] == m.Daemon {
@@ -159,7 +159,7 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	return k.Update(m, o)
 }
 
-// Update implements world.Replicator.
+// Update passes an order to an existing copy on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	v, f := m.Volumes[o.Uid], k.find(m, o.Uid)
 	switch {
@@ -186,7 +186,8 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	return ""
 }
 
-// Applied implements world.Replicator.
+// Applied stops serving a simulated machine's copies that its complete list of orders omits. The fault
+// CopyGone may remove one of the others.
 func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
 	for _, f := range k.files[m] {
 		v := f.volume
@@ -204,7 +205,8 @@ func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
 	k.Follow(m)
 }
 
-// Follow implements world.Replicator.
+// Follow adjusts the copies on a simulated machine to a change of its power, daemon or guests, and forgets
+// the removed ones.
 func (k *keeper) Follow(m *world.Machine) {
 	if len(k.files[m]) == 0 {
 		return
@@ -215,7 +217,7 @@ func (k *keeper) Follow(m *world.Machine) {
 	k.files[m] = slices.DeleteFunc(k.files[m], (*file).isRemoved)
 }
 
-// AdoptDisks implements world.Replicator.
+// AdoptDisks turns a simulated VM's own disks into replicated volumes, and returns the uids of the missing disks.
 func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignment) (missing []string) {
 	var taken []string // the directory of a flake becomes several volumes
 	hasVolume := slices.ContainsFunc(a.GetVolumes(), func(c *logv1.VolumeConfig) bool { return m.Volumes[c.Volume.Uid] != nil })
@@ -246,7 +248,7 @@ func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignmen
 	return missing
 }
 
-// Mount implements world.Replicator.
+// Mount prepares the copy on a simulated machine for a VM that starts. It returns why the VM can't use the copy, or "".
 func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) string {
 	f := k.find(m, c.Volume.Uid)
 	switch {
@@ -264,7 +266,8 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 	return ""
 }
 
-// Restore implements world.Replicator. A real host waits for the mirrors, and this one leaves that to the next attempt.
+// Restore replaces the content of a simulated VM's own volumes. A real host waits for the mirrors, and this
+// one leaves that to the next attempt.
 func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) string {
 	var files []*file
 	for _, c := range a.GetVolumes() {
@@ -282,7 +285,8 @@ func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) str
 	return ""
 }
 
-// Describe implements world.Replicator.
+// Describe adds the replication state and the errors of a simulated copy to its host's report. A fault may
+// falsify them.
 func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 	if f := k.find(m, r.Uid); f != nil {
 		r.Replication = f.volume.Blocks.Report()
@@ -301,7 +305,8 @@ func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 	}
 }
 
-// IsWaiting implements world.Replicator.
+// IsWaiting flushes the replicated disks of a simulated guest, and reports whether one is not open or has not
+// answered yet.
 func (k *keeper) IsWaiting(g *world.Guest) (waits bool) {
 	for _, f := range k.files[g.Machine] {
 		if s := f.volume.Blocks.Session; f.guest() == g {

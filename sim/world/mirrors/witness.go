@@ -38,7 +38,7 @@ type (
 	}
 )
 
-// witness implements blocks.Witness for one volume.
+// witness passes what happens to the copies of one volume on to the simulated world (blocks.Witness).
 type witness struct {
 	w         *world.World
 	name, uid string

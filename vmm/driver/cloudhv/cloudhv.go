@@ -29,7 +29,7 @@ const eventsFile = "events"
 // New returns the driver for an installed cloud-hypervisor.
 func New(program string, log *slog.Logger) *Driver { return &Driver{program, log} }
 
-// OpenSession implements driver.Driver.
+// OpenSession starts to watch and control a running cloud-hypervisor through its HTTP API.
 func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
 	return httpvm.Open("cloud-hypervisor", dir, newAPI(dir, d.log), onState)
 }

@@ -30,7 +30,7 @@ const (
 // MachineName ignores the spec, because cloud-hypervisor has only one machine type.
 func (d *Driver) MachineName(*blixardv1.VMSpec) string { return driver.KVMMachineName("x86") }
 
-// PrepareRestore implements driver.Restorer.
+// PrepareRestore adapts the snapshot in dir to this VM, and returns the command of a cloud-hypervisor that can load it.
 func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

@@ -30,7 +30,7 @@ const (
 // New returns the driver for an installed Firecracker. The jailer may be nil.
 func New(program string, j *Jailer) *Driver { return &Driver{program, j} }
 
-// OpenSession implements driver.Driver.
+// OpenSession starts to watch and control a running Firecracker through its HTTP API.
 func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
 	return httpvm.Open("Firecracker", dir, api{control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}, dir}, onState)
 }

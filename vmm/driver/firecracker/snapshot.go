@@ -53,7 +53,7 @@ func (d *Driver) MachineName(*blixardv1.VMSpec) string {
 	return driver.KVMMachineName("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])
 }
 
-// PrepareRestore implements driver.Restorer.
+// PrepareRestore returns the command of a Firecracker that can load the snapshot in dir, with this VM's taps and vsock.
 func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

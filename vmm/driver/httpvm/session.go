@@ -141,13 +141,14 @@ func (s *Session) setPaused(ctx context.Context, pause bool) error {
 	return err
 }
 
-// Pause implements driver.Session.
+// Pause stops the guest's vCPUs through the hypervisor's HTTP API.
 func (s *Session) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
 
-// Resume implements driver.Session.
+// Resume continues a paused guest through the hypervisor's HTTP API.
 func (s *Session) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
 
-// RequestStop implements driver.Session.
+// RequestStop presses the guest's power button through the HTTP API. It first waits for a hypervisor that is
+// starting, and resumes a paused guest.
 func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
@@ -181,7 +182,8 @@ func (s *Session) pressButton(ctx context.Context) error {
 
 var errNoDiskCounters = errors.New("the hypervisor does not report what its guest reads and writes")
 
-// DiskCounters implements driver.DiskCounter.
+// DiskCounters returns how much the guest has read from and written to its disks, if the hypervisor's HTTP
+// API counts that.
 func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
 	counter, ok := s.api.(driver.DiskCounter)
 	if !ok {
@@ -190,7 +192,7 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 	return counter.DiskCounters(ctx)
 }
 
-// ClassifyExit implements driver.Session.
+// ClassifyExit explains why the hypervisor has ended, from its exit status and the end of the console.
 func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	console := s.dir.ConsoleTail()
 	if end := driver.StepFailure(e, console); end != nil {
@@ -202,18 +204,19 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	return s.api.ExplainExit(e, ready, console)
 }
 
-// Close implements driver.Session.
+// Close stops watching the hypervisor's HTTP API. The guest continues to run.
 func (s *Session) Close() {
 	s.cancel()
 	<-s.done
 }
 
-// SetGuestMemory implements driver.Ballooner.
+// SetGuestMemory sizes the balloon through the HTTP API, so that the guest has keep MiB of the memory that it
+// booted with.
 func (s *Session) SetGuestMemory(ctx context.Context, keep, boot uint64) error {
 	return s.api.SetBalloon(ctx, boot-keep)
 }
 
-// GuestMemory implements driver.Ballooner.
+// GuestMemory returns the MiB that the balloon leaves to the guest, according to the HTTP API.
 func (s *Session) GuestMemory(ctx context.Context, boot uint64) (uint64, error) {
 	taken, err := s.api.BalloonSize(ctx, boot)
 	return boot - min(taken, boot), err

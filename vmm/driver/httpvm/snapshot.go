@@ -22,7 +22,8 @@ const minLoadRate = 16 << 20
 // ErrStalled means that a snapshot has not grown for driver.StallTimeout.
 var ErrStalled = errors.New("the hypervisor has stopped writing")
 
-// SaveMemory implements driver.Saver.
+// SaveMemory makes the hypervisor write a snapshot of its guest through the HTTP API, and puts the files
+// below dir. It fails if the hypervisor stalls.
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock() // the hypervisor answers no other request during a save
 	defer s.stateMu.Unlock()
@@ -77,7 +78,7 @@ func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	return ctx, func() { cancel(nil) }
 }
 
-// LoadMemory implements driver.Saver.
+// LoadMemory waits until a new hypervisor serves its HTTP API, and makes it load the snapshot in dir.
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()

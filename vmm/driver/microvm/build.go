@@ -20,7 +20,8 @@ type Builder interface {
 	Roots() map[string][]string
 }
 
-// RequiredArtifacts implements driver.Builder.
+// RequiredArtifacts returns the uploaded files that the Nix build of a VM needs. It rejects a spec with a
+// host path that is not allowed.
 func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
 	spec := a.GetSpec()
 	for _, p := range bootspec.HostPaths(spec) {
@@ -35,7 +36,7 @@ func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, 
 	return all, nil
 }
 
-// BuildVM implements driver.Builder.
+// BuildVM builds a VM's microvm.nix runner with the pinned inputs, or takes the runner from an uploaded closure.
 func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
 	open := func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) }
 	pins := nixflake.Pins{

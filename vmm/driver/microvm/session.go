@@ -37,7 +37,8 @@ type socketSession struct {
 	paused bool
 }
 
-// OpenSession implements driver.Driver.
+// OpenSession starts to watch the hypervisor of a microvm.nix runner: through QMP if it has that socket, and
+// otherwise by polling until it is ready.
 func (d *Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
 	if hasLink(p.Run, driver.QMPSocket) {
 		return d.openQMPSession(p, onState)

@@ -38,7 +38,7 @@ var (
 // Version stands in for a hypervisor's version in the facts of a host.
 const Version = "process: no isolation"
 
-// RequiredArtifacts implements driver.Builder.
+// RequiredArtifacts only validates the program and its environment, because a plain process needs no artifacts.
 func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
 	p := a.GetSpec().GetProcess()
 	if p == nil {
@@ -55,7 +55,7 @@ func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, err
 	return nil, nil
 }
 
-// BuildVM implements driver.Builder.
+// BuildVM does nothing, because a plain process runs a program that the host already has.
 func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Runner, error) {
 	return nil, nil
 }
@@ -88,7 +88,7 @@ func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command
 	return driver.Command{Argv: spec.Argv, Env: environ, Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.PIDNamespace}, nil
 }
 
-// OpenSession implements driver.Driver.
+// OpenSession reports once whether the plain process is paused or running, and returns a session that controls it.
 func (Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
 	tree, err := driver.ReadProcessTree(p.Run)
 	if err == nil && tree.IsStopped() {

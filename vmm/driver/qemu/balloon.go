@@ -6,14 +6,14 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
-// SetGuestMemory implements driver.Ballooner.
+// SetGuestMemory asks QEMU's balloon to leave keep MiB to the guest.
 func (s *Session) SetGuestMemory(ctx context.Context, keep, _ uint64) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.Execute(ctx, "balloon", map[string]any{"value": keep << 20}, nil)
 	})
 }
 
-// GuestMemory implements driver.Ballooner.
+// GuestMemory returns the MiB that QEMU's balloon leaves to the guest.
 func (s *Session) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
 	var b struct {
 		Actual uint64 `json:"actual"`

@@ -31,7 +31,7 @@ type captureSlot struct {
 	clean  bool // QEMU has no nodes of a capture; an earlier daemon may have left some
 }
 
-// capture implements driver.Capture.
+// capture is a view of a running QEMU's disks at one instant, which a backup reads.
 type capture struct {
 	s       *Session
 	abort   func(error)
@@ -41,7 +41,8 @@ type capture struct {
 
 var _ driver.Capturer = (*Session)(nil)
 
-// PrepareCapture implements driver.Capturer.
+// PrepareCapture adds the block nodes to QEMU that a backup of the named disks needs. It fails during another
+// backup or a migration, and if the guest is not running.
 func (s *Session) PrepareCapture(ctx context.Context, names []string, abort func(error)) (driver.Capture, error) {
 	p := &capture{s: s, abort: abort, scratch: map[string]*os.File{}}
 	err := s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {

@@ -76,7 +76,8 @@ func (s *Session) socketArg(socket string) string {
 	return socket
 }
 
-// BeginSend implements migrate.Migrator.
+// BeginSend marks a migration as owned by this daemon, so that a reconnect to QEMU does not cancel it. The
+// channel signals that the progress may have changed.
 func (s *Session) BeginSend() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,7 +85,7 @@ func (s *Session) BeginSend() <-chan struct{} {
 	return s.migrationChanged
 }
 
-// SendTo implements migrate.Migrator.
+// SendTo aborts any backup, and makes QEMU start to send the guest's memory to a socket.
 func (s *Session) SendTo(ctx context.Context, socket string) error {
 	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
 		return err
@@ -94,7 +95,7 @@ func (s *Session) SendTo(ctx context.Context, socket string) error {
 	})
 }
 
-// Progress implements migrate.Migrator.
+// Progress asks QEMU for the phase and the byte counts of its newest migration.
 func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
 	var m qmp.Migration
 	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
@@ -115,7 +116,7 @@ func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
 	return p, err
 }
 
-// ForbidResume implements migrate.Migrator.
+// ForbidResume makes the session refuse to resume QEMU's guest, because the guest may have moved to another host.
 func (s *Session) ForbidResume() { s.setOffered(true) }
 
 func (s *Session) setOffered(now bool) {
@@ -124,17 +125,17 @@ func (s *Session) setOffered(now bool) {
 	s.offered = now
 }
 
-// SwitchOver implements migrate.Migrator.
+// SwitchOver lets QEMU continue a migration that waits before the switchover, which hands the guest to the target.
 func (s *Session) SwitchOver(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
 }
 
-// CancelMigration implements migrate.Migrator.
+// CancelMigration makes QEMU cancel its migration, unless that has completed.
 func (s *Session) CancelMigration(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
 }
 
-// EndSend implements migrate.Migrator.
+// EndSend ends the ownership that BeginSend took. If stays is set, this QEMU may resume the guest again.
 func (s *Session) EndSend(stays bool) {
 	s.mu.Lock()
 	s.sending = false
@@ -144,7 +145,7 @@ func (s *Session) EndSend(stays bool) {
 	}
 }
 
-// QueryVersion implements migrate.Migrator.
+// QueryVersion returns the version of the running QEMU, which may differ from the installed one.
 func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
 	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		text, err = c.Version(ctx)
@@ -153,17 +154,17 @@ func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
 	return text, err
 }
 
-// RefreshState implements migrate.Target.
+// RefreshState makes the session ask QEMU for the guest's state soon.
 func (s *Session) RefreshState() { trySignal(s.stateChanged) }
 
-// ExportDisk implements migrate.Target.
+// ExportDisk makes the target QEMU of a migration serve a drive, so that the source can write to it.
 func (s *Session) ExportDisk(ctx context.Context, drive string) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.Export(ctx, s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)), drive)
 	})
 }
 
-// StartMirror implements migrate.Migrator.
+// StartMirror aborts any backup, and makes QEMU start to copy a drive to the migration's socket.
 func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
 	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
 		return err
@@ -171,7 +172,7 @@ func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })
 }
 
-// Mirrors implements migrate.Migrator.
+// Mirrors returns the progress of each drive that QEMU copies for a migration.
 func (s *Session) Mirrors(ctx context.Context) (list []migrate.Mirror, err error) {
 	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		states, err := c.Mirrors(ctx)
@@ -183,7 +184,8 @@ func (s *Session) Mirrors(ctx context.Context) (list []migrate.Mirror, err error
 	return list, err
 }
 
-// CompleteMirrors implements migrate.Migrator.
+// CompleteMirrors makes QEMU finish copying the drives of a paused guest. On success, the target has every
+// write to them.
 func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 	c, err := s.waitForClient(ctx)
 	if err != nil {
@@ -192,7 +194,7 @@ func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 	return c.CompleteMirrors(ctx, drives)
 }
 
-// RemoveMirrors implements migrate.Migrator.
+// RemoveMirrors cancels QEMU's jobs that copy drives for a migration, and cleans up after them.
 func (s *Session) RemoveMirrors(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.RemoveMirrors(ctx) })
 }

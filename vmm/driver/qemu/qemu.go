@@ -65,7 +65,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	return b.AddSteps(c), listSparseDisks(b)
 }
 
-// OpenSession implements driver.Driver. The result is a *Session.
+// OpenSession starts to watch and control a running QEMU through QMP. The result is a *Session.
 func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
 	return openSession(&Session{dir: dir, log: d.log, kvm: d.machine.KVM, onState: onState})
 }

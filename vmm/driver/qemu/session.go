@@ -242,7 +242,7 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	}
 }
 
-// RequestStop implements driver.Session.
+// RequestStop presses the guest's power button through QMP. It first resumes a paused guest, which could not react.
 func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	s.mu.Lock()
 	s.stopping = true
@@ -281,7 +281,7 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 	return read, written, nil
 }
 
-// Pause implements driver.Session.
+// Pause stops the guest's vCPUs through QMP, and records that the pause was ordered.
 func (s *Session) Pause(ctx context.Context) error {
 	s.setPauseOrdered(true)
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
@@ -293,13 +293,13 @@ func (s *Session) setPauseOrdered(ordered bool) {
 	s.pauseOrdered = ordered
 }
 
-// Resume implements driver.Session.
+// Resume continues a paused guest through QMP, unless a migration forbids that.
 func (s *Session) Resume(ctx context.Context) error {
 	s.setPauseOrdered(false)
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.resumeIfAllowed(ctx, c) })
 }
 
-// Close implements driver.Session.
+// Close stops watching QEMU. The guest continues to run.
 func (s *Session) Close() {
 	s.cancel()
 	<-s.done

@@ -44,7 +44,7 @@ func (d *Driver) TSCFrequency() string {
 	return "tsc=" + fmt.Sprint(d.machine.TSCKHz)
 }
 
-// PrepareRestore implements driver.Restorer.
+// PrepareRestore returns the command of a QEMU that waits for an incoming migration, which is how it loads a snapshot.
 func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (driver.Command, error) {
 	c, err := d.PrepareCommand(ctx, b)
 	if err != nil {
@@ -53,7 +53,7 @@ func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (d
 	return d.PrepareIncoming(b.Dir, c)
 }
 
-// SaveMemory implements driver.Saver.
+// SaveMemory aborts any backup, and stores QEMU's migration stream in dir as the memory of a snapshot.
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	if err := s.abortCapture(ctx, "a snapshot of the VM was taken during the backup"); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (s *Session) cancelSave(ctx context.Context) error {
 	return err
 }
 
-// LoadMemory implements driver.Saver.
+// LoadMemory sends the memory of the snapshot in dir to a QEMU that waits for an incoming migration.
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	f, err := os.Open(filepath.Join(dir, storage.MemoryFile))
 	if err != nil {

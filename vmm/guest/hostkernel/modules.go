@@ -165,7 +165,7 @@ func (d *moduleDisk) addFile(name string, data []byte) error {
 	return err
 }
 
-// memoryFile implements erofs.File.
+// memoryFile holds an EROFS image in memory while it is written.
 type memoryFile []byte
 
 func (f *memoryFile) ReadAt(p []byte, at int64) (int, error) {

@@ -20,16 +20,17 @@ const (
 	ioctlThaw   = 0xc0045878
 )
 
-// FileSystems implements agent.Freezer for the writable file systems on the guest's disks.
+// FileSystems lets the agent sync and freeze the writable file systems on the guest's disks.
 type FileSystems struct {
 	// Hidden is a directory in a file system that no path leads to, or nil.
 	Hidden *os.File
 }
 
-// Sync implements agent.Freezer.
+// Sync writes the cached data of all file systems in the guest to their disks.
 func (FileSystems) Sync() { unix.Sync() }
 
-// Freeze implements agent.Freezer. The newest mount is first, because it may be stored in an older one.
+// Freeze blocks writes to the guest's file systems. The newest mount is first, because it may be stored in an
+// older one.
 func (s FileSystems) Freeze(ctx context.Context) error {
 	mounts, err := os.ReadFile("/proc/1/mountinfo") // /proc may be that of a container, which has no "self" for the agent
 	if err != nil {

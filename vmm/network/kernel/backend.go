@@ -28,7 +28,7 @@ import (
 // repairInterval is the number of calls of Check from one look at all links, routes and settings to the next.
 const repairInterval = 3
 
-// Backend implements router.Backend.
+// Backend routes the traffic of a host's guests in the Linux kernel, with taps, firewall rules and a WireGuard tunnel.
 type Backend struct {
 	env    router.Env
 	ctx    context.Context // ends when the backend is closed
@@ -113,7 +113,8 @@ func Open(env router.Env) (*Backend, error) {
 	return b, nil
 }
 
-// Update implements router.Backend.
+// Update configures the kernel's network for a new state. It then deletes the flows to withdrawn replicas,
+// and updates the floating addresses.
 func (b *Backend) Update(s router.State) error {
 	defer b.floating.update(s)          // an address needs its rules first
 	if s.Table.Plan.Choices.Changed() { // flows of datagrams must leave a replica before it stops
@@ -122,10 +123,11 @@ func (b *Backend) Update(s router.State) error {
 	return b.reconcile(s, false)
 }
 
-// Reached implements router.Prober.
+// Reached returns the ids of the hosts that answer the kernel backend's probes through the tunnel.
 func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 
-// Check implements router.Backend.
+// Check does the periodic work on the kernel's network: it repairs the configuration, probes peers and
+// deletes stale flows. It adds port conflicts, unreachable peers and floating addresses to report.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.checks++
 	plan := &s.Table.Plan
@@ -326,7 +328,7 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 	return wanted
 }
 
-// Leave implements router.Backend. The rules go last, because they guard everything else.
+// Leave removes the cluster's network from the host's kernel. The rules go last, because they guard everything else.
 func (b *Backend) Leave() error {
 	b.Close()
 	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(false)}

@@ -127,7 +127,7 @@ func tcpState(flow *netlink.ConntrackFlow) uint8 {
 	return 0
 }
 
-// Flows implements router.Translator.
+// Flows returns the open TCP connections to services from the kernel's conntrack table.
 func (b *Backend) Flows(t *netplan.Table) (list []router.Flow, err error) {
 	all, err := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_UNSPEC)
 	for _, flow := range all {
@@ -145,7 +145,7 @@ func endsOf(t netlink.IPTuple) (from, to netip.AddrPort) {
 	return netip.AddrPortFrom(addressOf(t.SrcIP), t.SrcPort), netip.AddrPortFrom(addressOf(t.DstIP), t.DstPort)
 }
 
-// ReplaceFlows implements router.Translator.
+// ReplaceFlows deletes the old connections to services from the kernel's conntrack table, and enters the added ones.
 func (b *Backend) ReplaceFlows(old, added []router.Flow) (err error) {
 	b.cleaning.Lock() // a filter from before the move would delete the new flows
 	defer b.cleaning.Unlock()

@@ -87,7 +87,7 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 	return b, nil
 }
 
-// Update implements router.Backend.
+// Update gives the userspace network stack the guests, peers and published ports of a new state.
 func (b *Backend) Update(s router.State) error {
 	b.updateLinks(s.Attachments)
 	view := &localView{peers: map[netip.Addr]bool{}, guests: map[netip.Addr]*attachedGuest{}, byLink: map[*link]*attachedGuest{}}
@@ -109,10 +109,11 @@ func (b *Backend) Update(s router.State) error {
 	return errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
 }
 
-// Reached implements router.Prober.
+// Reached returns the ids of the hosts that answer the userspace backend's probes through the tunnel.
 func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 
-// Check implements router.Backend.
+// Check does the periodic work of the userspace network: it updates the name servers and the tunnel, probes
+// peers and expires flows. It adds port conflicts and unreachable peers to report.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	err := errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
 	var due []netip.Addr
@@ -127,7 +128,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	return err
 }
 
-// Leave implements router.Backend.
+// Leave closes the published ports, the tunnel and the userspace network stack.
 func (b *Backend) Leave() error {
 	b.cancel()
 	b.ports.close()

@@ -202,7 +202,7 @@ func (t *translations) expire(table *netplan.Table, view *localView) {
 
 var _ router.Translator = (*Backend)(nil)
 
-// Flows implements router.Translator.
+// Flows returns the open TCP connections to services that the userspace network translates.
 func (b *Backend) Flows(*netplan.Table) (list []router.Flow, _ error) {
 	t := b.translations
 	t.mu.Lock()
@@ -215,7 +215,8 @@ func (b *Backend) Flows(*netplan.Table) (list []router.Flow, _ error) {
 	return list, nil
 }
 
-// ReplaceFlows implements router.Translator. The old flows match no packet, and expire.
+// ReplaceFlows adds connections to services to the translations of the userspace network. The old flows match
+// no packet, and expire.
 func (b *Backend) ReplaceFlows(_, added []router.Flow) error {
 	const tcp = header.TCPProtocolNumber
 	t := b.translations

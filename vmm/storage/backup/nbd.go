@@ -48,7 +48,7 @@ var (
 	be          = binary.BigEndian
 )
 
-// export implements storage.RawDisk. The hypervisor is not trusted.
+// export is a raw disk that is read from a hypervisor. The hypervisor is not trusted.
 type export struct {
 	conn io.ReadWriter
 	size int64

@@ -22,7 +22,8 @@ func diskError(err error) error {
 	return fmt.Errorf("%w: %w", errDisk, err)
 }
 
-// copyFile implements replica.File with descriptors.
+// copyFile gives package replica access to the data and the label of a copy, through the block server's open
+// descriptors.
 type copyFile struct {
 	disk, label *os.File
 	saved       *os.File // the archive of saved.go; nil if the daemon has failed to open it

@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/local"
 )
 
-// FindNode implements session.NodeFinder.
+// FindNode returns the address of this machine's node for a command, and starts the node if the demand requires it.
 func FindNode(ctx context.Context, t *output.Terminal, demand session.Demand) (string, error) {
 	return localMachine(t).FindOrStart(ctx, demand)
 }

@@ -25,7 +25,7 @@ type localNix struct {
 	project *nix.Project
 }
 
-// OpenBuilder implements deploy.BuilderOpener.
+// OpenBuilder prepares this machine's Nix for deploy --build-here, in a temporary directory.
 func OpenBuilder(program string) (deploy.Builder, error) {
 	dir, err := os.MkdirTemp("", "blixard-nix-")
 	if err != nil {
@@ -51,7 +51,7 @@ func (l *localNix) Close() {
 	os.RemoveAll(l.dir)
 }
 
-// EvaluateFlake implements deploy.Builder.
+// EvaluateFlake lists the selected VMs of a flake with this machine's Nix, and remembers them for UploadClosure.
 func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected *blixardv1.VMSelection) (e draft.EvaluatedFlake, err error) {
 	d := draft.New("")
 	if err := d.SetFlake("deploy", reference); err != nil {
@@ -72,7 +72,8 @@ func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected
 	return draft.EvaluatedFlake{Project: l.project.Name, Vms: vms, Skipped: l.project.Skipped, Unreadable: l.project.Unreadable}, err
 }
 
-// UploadClosure implements deploy.Builder.
+// UploadClosure builds an evaluated VM on this machine, uploads its closure as an image, and points flake at
+// that image.
 func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
 	f, err := os.CreateTemp(l.dir, "closure-")
 	if err != nil {

@@ -197,7 +197,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, "Running"), u.pause.message)
 	default:
 		reason, message := describeBoot(u.Seen.Boot)
-		if isBootOverdue(u, now) {
+		if u.isBootOverdue(now) {
 			reason, message = BootOverdue, "the guest has not reached its default target within 5 minutes"
 		}
 		u.setStatus(logv1.Phase_PHASE_RUNNING, reason, message)

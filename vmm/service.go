@@ -108,7 +108,7 @@ func (u *Unit) planReplica(now int64, c Context) *Action {
 
 func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING }
 
-func isBootOverdue(u *Unit, now int64) bool {
+func (u *Unit) isBootOverdue(now int64) bool {
 	r := &u.replica
 	if r.bootingSince = cmp.Or(r.bootingSince, now); !u.isBooting() {
 		r.bootingSince = 0

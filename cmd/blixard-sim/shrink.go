@@ -84,7 +84,7 @@ type shrinking struct {
 // minute, and the full limit would make stuck ones ten times as slow.
 const quickSettleTime = 3 * time.Minute
 
-// shrinkFailure runs sim.Shrink with quickSettleTime, and verifies the result with the full limit.
+// shrinkFailure runs shrink.Reduce with quickSettleTime, and verifies the result with the full limit.
 // If the failure does not recur, it shrinks again with the full limit. Each pass takes at most
 // within.
 func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within time.Duration) (sim.Transcript, sim.Result) {

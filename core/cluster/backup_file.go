@@ -92,7 +92,7 @@ type SummedReader struct {
 	sum hash.Hash
 }
 
-// NewSummedReader returns a Summed for r, which must be at the start of the file.
+// NewSummedReader returns a SummedReader for r, which must be at the start of the file.
 func NewSummedReader(r io.Reader) *SummedReader {
 	return &SummedReader{bufio.NewReader(r), sha256.New()}
 }

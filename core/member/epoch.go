@@ -24,7 +24,7 @@ const (
 	EventCloned = "HostCloned"
 )
 
-// HasEvent reports whether the event Refused or Cloned was already added for a boot.
+// HasEvent reports whether EventRefused or EventCloned was already added for a boot.
 func HasEvent(n *logv1.Node, event, boot string) bool {
 	return slices.Contains(n.GetHost().GetRefusedBoots(), event+" "+boot)
 }

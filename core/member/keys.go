@@ -21,8 +21,8 @@ import (
 //
 // The keys themselves are created and used outside of the state machine, in rpc/hostapi.
 
-// HasHadKeys reports whether a node is or was a server.
-func HasHadKeys(n *logv1.Node) bool { return n.GetServerSince() != 0 }
+// hasHadKeys reports whether a node is or was a server.
+func hasHadKeys(n *logv1.Node) bool { return n.GetServerSince() != 0 }
 
 // Evict returns the record after the entry with an index has evicted a node. The record keeps the newest
 // limit evictions, so that their commands can be repeated, and all that are unfinished.
@@ -77,7 +77,7 @@ func RestoreAuthority(old *logv1.Authority) *logv1.Authority {
 // MayHaveKeys reports whether the eviction of a node must replace the keys. restored is Meta.restored. Any node
 // in a backup may have been promoted afterwards, so it counts until the restored cluster has new keys.
 func MayHaveKeys(a *logv1.Authority, n *logv1.Node, restored uint64) bool {
-	return HasHadKeys(n) || n.Id < restored && len(a.GetSecretId()) == 0
+	return hasHadKeys(n) || n.Id < restored && len(a.GetSecretId()) == 0
 }
 
 // UsesRetiredKey reports whether a value was encrypted with a replaced secret. Each value begins with the id of its secret.

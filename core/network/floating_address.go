@@ -31,7 +31,7 @@ func CanonicalAddress(address string) (string, *logv1.Error) {
 	return a.String(), nil
 }
 
-// HostOf returns the host of HOST:PORT in the form of Canonical, or "" for a DNS name.
+// HostOf returns the host of HOST:PORT in the form of CanonicalAddress, or "" for a DNS name.
 func HostOf(hostPort string) string {
 	if a, err := netip.ParseAddrPort(hostPort); err == nil {
 		return a.Addr().Unmap().String()
@@ -109,7 +109,7 @@ func refusal(t *text.Template, args ...any) *logv1.Error {
 }
 
 func hasAddress(n *logv1.Node, a netip.Addr) bool {
-	return slices.ContainsFunc(MachineAddresses(n), func(own string) bool {
+	return slices.ContainsFunc(machineAddresses(n), func(own string) bool {
 		p, _ := netip.ParsePrefix(own)
 		return p.Addr() == a
 	})

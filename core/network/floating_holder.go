@@ -86,8 +86,8 @@ func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange)
 	return changes
 }
 
-// FloatingReportOf returns what the host of an address has reported about it, or nil. The host may be nil.
-func FloatingReportOf(f *logv1.FloatingAddress, host *logv1.Node) *logv1.FloatingReport {
+// floatingReportOf returns what the host of an address has reported about it, or nil. The host may be nil.
+func floatingReportOf(f *logv1.FloatingAddress, host *logv1.Node) *logv1.FloatingReport {
 	reports := host.GetHost().GetNetwork().GetFloating()
 	if i := slices.IndexFunc(reports, func(r *logv1.FloatingReport) bool { return r.Uid == f.Uid }); i >= 0 {
 		return reports[i]
@@ -97,7 +97,7 @@ func FloatingReportOf(f *logv1.FloatingAddress, host *logv1.Node) *logv1.Floatin
 
 // IsHeld reports whether the host of an address responds, and has reported that it answers at the address.
 func IsHeld(f *logv1.FloatingAddress, host *logv1.Node) bool {
-	return f.Verified && standing(host) > unresponsive && FloatingReportOf(f, host).GetHeld()
+	return f.Verified && standing(host) > unresponsive && floatingReportOf(f, host).GetHeld()
 }
 
 // WhyNotHeld returns why an address is neither held nor in use. The result may be a marker of package text.
@@ -117,7 +117,7 @@ func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
 
 func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool) {
 	host := s.Node(f.NodeId)
-	r := FloatingReportOf(f, host)
+	r := floatingReportOf(f, host)
 	if f.Verified || r == nil {
 		return HolderChange{}, false
 	}

@@ -13,7 +13,7 @@ import (
 
 // FloatingIndex finds the nodes that matter for an address. The zero value is empty.
 type FloatingIndex struct {
-	nodes sorted.Map[string, uint64] // by keysOf
+	nodes sorted.Map[string, uint64] // by floatingKeys
 }
 
 // Copy returns an independent copy in constant time.
@@ -24,7 +24,7 @@ func (x *FloatingIndex) String() string { return fmt.Sprint(x.nodes.Keys()) }
 
 // Update replaces the entries of the record old with those of now. Either may be nil.
 func (x *FloatingIndex) Update(old, now *logv1.Node) {
-	if standing(old) == standing(now) && HaveSameAddresses(old, now) {
+	if standing(old) == standing(now) && haveSameAddresses(old, now) {
 		return
 	}
 	for _, key := range floatingKeys(old) {
@@ -41,7 +41,7 @@ func floatingKeys(n *logv1.Node) (keys []string) {
 		return nil
 	}
 	keys = append(keys, fmt.Sprintf("%s %020d", HostOf(n.Address), n.Id))
-	for _, own := range MachineAddresses(n) {
+	for _, own := range machineAddresses(n) {
 		p, _ := netip.ParsePrefix(own)
 		keys = append(keys, fmt.Sprintf("%s %020d", p.Addr(), n.Id),
 			fmt.Sprintf("%s %d %010d %020d", p.Masked(), ready-standing(n), len(n.Host.GetNetwork().GetUnreachablePeers()), n.Id))
@@ -70,7 +70,7 @@ func (x *FloatingIndex) near(a netip.Addr) (ids []uint64) {
 	return slices.Compact(ids)
 }
 
-// nodesNear returns the records for Index.near.
+// nodesNear returns the records for FloatingIndex.near.
 func (s FloatingSite) nodesNear(a netip.Addr) (nodes []*logv1.Node) {
 	for _, id := range s.Index.near(a) {
 		nodes = append(nodes, s.Node(id))

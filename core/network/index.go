@@ -106,7 +106,7 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
 	}
-	if !HaveSameAddresses(old, now) {
+	if !haveSameAddresses(old, now) {
 		for _, key := range nodeKeys(old) {
 			x.nodes.Delete(key)
 		}

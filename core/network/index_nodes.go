@@ -45,8 +45,8 @@ func sortablePort(port uint32) string { return fmt.Sprintf("%05d", port) }
 
 func sortableRoute(p netip.Prefix) string { return fmt.Sprintf("%x/%02d", p.Addr().As4(), p.Bits()) }
 
-// HaveSameAddresses reports whether two versions of a node have the same addresses and the same network. Either may be nil.
-func HaveSameAddresses(a, b *logv1.Node) bool {
+// haveSameAddresses reports whether two versions of a node have the same addresses and the same network. Either may be nil.
+func haveSameAddresses(a, b *logv1.Node) bool {
 	if a == nil || b == nil || a.Address != b.Address || a.Lost != b.Lost || (a.Host == nil) != (b.Host == nil) {
 		return false
 	}

@@ -68,7 +68,7 @@ func TestHostsGetTheHighestAddresses(t *testing.T) {
 	}
 	_, err := x.HostAddress(n)
 	wantEqual(t, err.GetReason(), "NetworkFull")
-	wantEqual(t, HostAddress6(n.Spec, "10.1.2.6"), "fd00::a01:206")
+	wantEqual(t, hostAddress6(n.Spec, "10.1.2.6"), "fd00::a01:206")
 }
 
 func TestCopyIgnoresLaterChanges(t *testing.T) {

@@ -48,9 +48,9 @@ func Prefix6(clusterID string) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16([16]byte{0xfd, id[0], id[1], id[2], id[3], id[4]}), 48)
 }
 
-// HostAddress6 returns the IPv6 address of the host or the service that has an IPv4 address in a network. No VM has
+// hostAddress6 returns the IPv6 address of the host or the service that has an IPv4 address in a network. No VM has
 // it, because the addresses of VMs contain ff:fe.
-func HostAddress6(network *logv1.NetworkSpec, address string) string {
+func hostAddress6(network *logv1.NetworkSpec, address string) string {
 	return inPrefix(network.Cidr6, [8]byte(binary.BigEndian.AppendUint64(nil, uint64(numberOf(address)))))
 }
 

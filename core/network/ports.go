@@ -16,11 +16,11 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
-// PublishedPorts returns the ports that a VM publishes through an interface of its newest spec.
+// publishedPorts returns the ports that a VM publishes through an interface of its newest spec.
 //
 // Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
 // A deallocated VM publishes none.
-func PublishedPorts(vm *logv1.VM, w *blixardv1.Interface) []*blixardv1.PortForward {
+func publishedPorts(vm *logv1.VM, w *blixardv1.Interface) []*blixardv1.PortForward {
 	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
@@ -30,7 +30,7 @@ func PublishedPorts(vm *logv1.VM, w *blixardv1.Interface) []*blixardv1.PortForwa
 // allPublished returns the published ports of all interfaces. The VM may be nil.
 func allPublished(vm *logv1.VM) (list []*blixardv1.PortForward) {
 	for _, w := range vm.GetSpec().NetworkInterfaces() {
-		list = append(list, PublishedPorts(vm, w)...)
+		list = append(list, publishedPorts(vm, w)...)
 	}
 	return list
 }

@@ -89,15 +89,15 @@ func JoiningRanges(op *logv1.AddNodeOp) []string {
 // for one of its addresses into the tunnel, and lose their contact with that node.
 func NodeRanges(n *logv1.Node) []string {
 	list := slices.Concat(n.Host.GetNetwork().GetRoutes(), advertisedRange(n.Address))
-	for _, own := range MachineAddresses(n) {
+	for _, own := range machineAddresses(n) {
 		address, _, _ := strings.Cut(own, "/")
 		list = append(list, address+"/32")
 	}
 	return list
 }
 
-// MachineAddresses returns the addresses that a node has reported, with their prefix lengths.
-func MachineAddresses(n *logv1.Node) []string {
+// machineAddresses returns the addresses that a node has reported, with their prefix lengths.
+func machineAddresses(n *logv1.Node) []string {
 	if n.Host != nil {
 		return n.Host.Network.GetAddresses()
 	}

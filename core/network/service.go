@@ -11,7 +11,7 @@ import (
 
 // This file makes the cluster's decisions about replicas: the VMs that have one VMSpec.service.
 //
-//	host's report ──► Observe ──► VMStatus.replica ──► StateOf ──► the table of all hosts
+//	host's report ──► ObserveReplica ──► VMStatus.replica ──► replicaStateOf ──► the table of all hosts
 //
 // service_address.go gives a service its addresses, and package netplan chooses the replicas that get connections. A host
 // withdraws a replica before it stops the guest: see vmm/service.go.
@@ -35,8 +35,8 @@ func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaStat
 	return o.Replica
 }
 
-// ReplicaStateOf returns the state by which hosts treat a VM, which may be nil.
-func ReplicaStateOf(vm *logv1.VM) logv1.ReplicaState {
+// replicaStateOf returns the state by which hosts treat a VM, which may be nil.
+func replicaStateOf(vm *logv1.VM) logv1.ReplicaState {
 	switch st := vm.GetStatus(); {
 	case vm.GetSpec().GetService() == "":
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
@@ -50,12 +50,12 @@ func ReplicaStateOf(vm *logv1.VM) logv1.ReplicaState {
 }
 
 // IsWithdrawn reports whether a host with the VM's current row leads no new connection to the VM.
-func IsWithdrawn(vm *logv1.VM) bool { return ReplicaStateOf(vm) <= withdrawn }
+func IsWithdrawn(vm *logv1.VM) bool { return replicaStateOf(vm) <= withdrawn }
 
 // InService reports whether a VM is a healthy replica for which no stop or restart is ordered. The result considers
 // the VM's host only for a VM from State.Shown.
 func InService(vm *logv1.VM) bool {
-	if ReplicaStateOf(vm) < portless {
+	if replicaStateOf(vm) < portless {
 		return false
 	}
 	st, mark := vm.Status, vm.RestartMark

@@ -84,7 +84,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 			return errFull(n)
 		}
 		a.ServiceAddress = addressOf(s.number).String()
-		a.ServiceAddress6 = HostAddress6(n.Spec, a.ServiceAddress)
+		a.ServiceAddress6 = hostAddress6(n.Spec, a.ServiceAddress)
 	}
 	return nil
 }

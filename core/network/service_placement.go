@@ -40,10 +40,10 @@ type Relief struct {
 
 // ReliefFor keeps a drain from stopping the last healthy replica. others are the other replicas, from State.Shown.
 func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
-	if st := vm.GetStatus(); ReplicaStateOf(vm) == starting && st.GetReason() == "HostReturned" && st.Replica >= portless {
+	if st := vm.GetStatus(); replicaStateOf(vm) == starting && st.GetReason() == "HostReturned" && st.Replica >= portless {
 		return Relief{Await: vm.Name} // the guest may still serve under a long lease, as the next report shows
 	}
-	if ReplicaStateOf(vm) < portless || mutant.On("DrainStopsLastReplica") {
+	if replicaStateOf(vm) < portless || mutant.On("DrainStopsLastReplica") {
 		return Relief{}
 	}
 	standsIn := func(r *logv1.VM) bool { return r.StandInFor == vm.Name && !r.Deleting }
@@ -54,12 +54,12 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 		st := r.GetStatus()
 		isStuck := r.Paused || st.GetPhase() == logv1.Phase_PHASE_UNREACHABLE || st.GetFailures() > 0 || st.GetBuildMessage() != "" ||
 			st.GetReason() == bootOverdue
-		if standsIn(r) || ReplicaStateOf(r) > down && !isStuck {
+		if standsIn(r) || replicaStateOf(r) > down && !isStuck {
 			return Relief{Await: r.Name, Relieved: standsIn(r)}
 		}
 	}
 	// A second instance must not write the VM's data, or repeat the work of a program without clients.
-	if len(vm.Spec.Volumes)+len(vm.Spec.AttachedShares()) > 0 || len(vm.Spec.NetworkInterfaces()) == 0 || ReplicaStateOf(vm) == portless || vm.StandInFor != "" {
+	if len(vm.Spec.Volumes)+len(vm.Spec.AttachedShares()) > 0 || len(vm.Spec.NetworkInterfaces()) == 0 || replicaStateOf(vm) == portless || vm.StandInFor != "" {
 		return Relief{}
 	}
 	spec := logv1.Clone(vm.Spec)

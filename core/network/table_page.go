@@ -16,7 +16,7 @@ const PageRows = 1000
 type TableSource struct {
 	Meta           *logv1.Meta
 	DefaultNetwork *logv1.NetworkSpec
-	// Records returns the records whose Revision is later than after, by ascending Revision.
+	// Records returns the records whose RowRevision is later than after, by ascending RowRevision.
 	Records func(after uint64) iter.Seq[proto.Message]
 	// Removals returns the deletions after a revision.
 	Removals func(after uint64) iter.Seq[*logv1.Removed]

@@ -25,7 +25,7 @@ func RowRevision(record proto.Message) uint64 {
 	return 0
 }
 
-// StampRow sets the Revision of a record that replaces old in the entry at index. old is nil for a new record.
+// StampRow sets the RowRevision of a record that replaces old in the entry at index. old is nil for a new record.
 func StampRow(old, record proto.Message, index uint64) {
 	switch r := record.(type) {
 	case *logv1.VM:
@@ -47,7 +47,7 @@ func StampRow(old, record proto.Message, index uint64) {
 
 // sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
 func sameEndpoint(a, b *logv1.VM) bool {
-	if len(b.Attachments) > 0 && ReplicaStateOf(a) != ReplicaStateOf(b) {
+	if len(b.Attachments) > 0 && replicaStateOf(a) != replicaStateOf(b) {
 		return false
 	}
 	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
@@ -81,7 +81,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	for i, a := range vm.GetAttachments() {
 		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
 		if current := vm.Spec.NetworkInterfaces(); i < len(current) {
-			row.Aliases, row.Ports, row.Detached = current[i].Aliases, PublishedPorts(vm, current[i]), false
+			row.Aliases, row.Ports, row.Detached = current[i].Aliases, publishedPorts(vm, current[i]), false
 			if row.ServiceAddress, row.ServiceAddress6 = a.ServiceAddress, a.ServiceAddress6; releasesPorts {
 				row.Ports = current[i].Ports
 			}
@@ -93,7 +93,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	}
 	return &logv1.Endpoint{
 		Uid: vm.Uid, Name: vm.Name, NodeId: vm.Placement.GetNodeId(), Interfaces: list, Stopped: isStopped(vm),
-		Service: vm.Spec.GetService(), Replica: ReplicaStateOf(vm), PortsReleased: releasesPorts,
+		Service: vm.Spec.GetService(), Replica: replicaStateOf(vm), PortsReleased: releasesPorts,
 	}
 }
 
@@ -104,10 +104,10 @@ func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	if n.Lost && !mutant.On("LostHostStaysPeer") {
 		return p
 	}
-	p.Addresses, p.Suspect = MachineAddresses(n), isSuspect(n)
+	p.Addresses, p.Suspect = machineAddresses(n), isSuspect(n)
 	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
 	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
-		p.TunnelAddress, p.TunnelAddress6 = a, HostAddress6(defaultNetwork, a)
+		p.TunnelAddress, p.TunnelAddress6 = a, hostAddress6(defaultNetwork, a)
 	}
 	return p
 }

@@ -60,5 +60,5 @@ func CurrentLimits() Limits {
 // OverrideLimits replaces the limits that are not 0, for the whole process. Only the simulator calls it, between two worlds.
 func OverrideLimits(l Limits) { overriddenLimits = l }
 
-// OverriddenLimits returns the argument of the last Override, so that a checker can have its own defaults.
+// OverriddenLimits returns the argument of the last OverrideLimits, so that a checker can have its own defaults.
 func OverriddenLimits() Limits { return overriddenLimits }

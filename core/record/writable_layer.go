@@ -124,7 +124,7 @@ func AddImageVolume(spec *blixardv1.VMSpec, name, path string, n int) bool {
 	return vmspec.AddImageMount(spec, &blixardv1.VolumeMount{Volume: name, Disk: fmt.Sprint(diskPrefix, n), MountPoint: path})
 }
 
-// ImageVolumeMiB returns the size of a new volume for a mount of AddVolume, or 0 for another mount.
+// ImageVolumeMiB returns the size of a new volume for a mount of AddImageVolume, or 0 for another mount.
 func ImageVolumeMiB(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) uint64 {
 	if vmspec.IsOwnMount(m) || !strings.HasPrefix(m.Disk, diskPrefix) {
 		return 0

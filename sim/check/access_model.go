@@ -176,7 +176,7 @@ func isDenial(err *logv1.Error) bool {
 }
 
 // checkRole compares the answer to a command with the role of its caller, which is 0 for a stranger.
-// CheckRole returns the broken promise and an explanation, or two empty strings.
+// It returns the broken promise and an explanation, or two empty strings.
 func checkRole(before newest.Records, cmd *logv1.Command, has logv1.Role, err *logv1.Error) (promise, why string) {
 	isDenied := isDenial(err)
 	if has == adminRole && !isDenied || err.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED { // the id is checked first

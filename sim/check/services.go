@@ -52,8 +52,8 @@ func (ck *servicesChecker) subscribe(w *env) {
 	on(w, ck.onObserved)
 }
 
-// OtherReplicas returns the other replicas of a VM's service.
-func OtherReplicas(n *newest.State, vm *logv1.VM) []*logv1.VM {
+// otherReplicas returns the other replicas of a VM's service.
+func otherReplicas(n *newest.State, vm *logv1.VM) []*logv1.VM {
 	return slices.DeleteFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
 		return o.Name == vm.Name || o.Spec.Service == "" || o.Spec.Service != vm.Spec.Service
 	})
@@ -131,21 +131,21 @@ func isHealthy(n *newest.State, vm *logv1.VM) bool {
 	return vm.Run && vm.Placement != nil && vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(n.Nodes[vm.Placement.NodeId])
 }
 
-// IsLastReplica reports whether a VM is the only healthy replica that no drain has ordered to stop.
-func IsLastReplica(n *newest.State, vm *logv1.VM) bool {
+// isLastReplica reports whether a VM is the only healthy replica that no drain has ordered to stop.
+func isLastReplica(n *newest.State, vm *logv1.VM) bool {
 	stays := func(o *logv1.VM) bool { return isHealthy(n, o) && !o.Placement.Leaving && !o.Placement.Held }
-	return isHealthy(n, vm) && !slices.ContainsFunc(OtherReplicas(n, vm), stays)
+	return isHealthy(n, vm) && !slices.ContainsFunc(otherReplicas(n, vm), stays)
 }
 
 // HasStandIn reports whether a drain has created a VM in place of another.
 func HasStandIn(n *newest.State, vm *logv1.VM) bool {
-	return slices.ContainsFunc(OtherReplicas(n, vm), func(o *logv1.VM) bool { return o.StandInFor == vm.Name })
+	return slices.ContainsFunc(otherReplicas(n, vm), func(o *logv1.VM) bool { return o.StandInFor == vm.Name })
 }
 
 func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
 	s := vm.Spec
 	canHaveStandIn := len(s.NetworkInterfaces()) > 0 && len(s.Volumes)+len(s.AttachedShares()) == 0 && vm.StandInFor == ""
-	if IsLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && canHaveStandIn {
+	if isLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && canHaveStandIn {
 		ck.FailRun(KeepsLastReplica, "index %d: %s leaves %s, and no other replica of %s is healthy", ck.Newest.Index, vm.Name, vm.Placement.Node, s.Service)
 	}
 }
@@ -231,7 +231,7 @@ func crowding(n *newest.State, vm *logv1.VM, host *logv1.Node) (sum float64) {
 	zoneOf := func(o *logv1.Node) string {
 		return cmp.Or(o.GetTags().GetLabels()["zone"], o.GetHost().GetFacts().GetLabels()["zone"])
 	}
-	for _, o := range OtherReplicas(n, vm) {
+	for _, o := range otherReplicas(n, vm) {
 		p := o.Placement
 		if state := o.Migration.GetState(); state != 0 && state <= logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			p = o.Migration.Other

@@ -9,7 +9,7 @@ import (
 )
 
 // VMDisk is a disk file of a VM. The content is one number, which changes while the guest runs (see
-// guest.CurrentData).
+// Guest.CurrentData).
 type VMDisk struct {
 	UID, Name string
 	Data      uint64

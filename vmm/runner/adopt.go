@@ -100,7 +100,7 @@ func (v *vm) adoptInstance() {
 		rec.NeverRan = false
 	}
 	v.rec = rec
-	prefetchSecrets(v, rec.Secrets)
+	v.prefetchSecrets(rec.Secrets)
 	if rec.User != nil && v.h.users != nil {
 		_, err := v.h.users.Assign(v.uid, rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)

@@ -61,7 +61,7 @@ type bootWatcher struct {
 
 // watchBoot records and reports each change of a live guest's boot until ctx ends. The result is nil if
 // the guest does not report its boot.
-func watchBoot(ctx context.Context, v *vm) *bootWatcher {
+func (v *vm) watchBoot(ctx context.Context) *bootWatcher {
 	if v.rec.GuestBoot == nil {
 		return nil
 	}

@@ -59,7 +59,7 @@ func (h *Host) canMountDisks() bool {
 }
 
 // serveDisks gives the replicated disks of a boot their sockets or files, and records their block servers.
-func serveDisks(h *Host, r *record, b *driver.Boot) error {
+func (h *Host) serveDisks(r *record, b *driver.Boot) error {
 	for i := range b.Disks {
 		d := &b.Disks[i]
 		if d.Server == "" {
@@ -95,7 +95,7 @@ func serveDisks(h *Host, r *record, b *driver.Boot) error {
 }
 
 // serveNixVolumes creates and opens the replicated volumes of a Nix runner, and shows each as its file in the VM's directory.
-func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
+func (v *vm) serveNixVolumes(ctx context.Context, b *driver.Boot) (err error) {
 	a, acquire := b.Assignment, v.h.volumes.Acquire
 	if len(a.Volumes) == 0 {
 		return nil
@@ -122,7 +122,7 @@ func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
 		}
 		delete(v.rec.Own, d.Name)
 	}
-	return serveDisks(v.h, v.rec, b)
+	return v.h.serveDisks(v.rec, b)
 }
 
 // prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact

@@ -123,7 +123,7 @@ func (v *vm) watchInstance() {
 	}
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.unwatch = cancel
-	v.bootWatcher = watchBoot(ctx, v)
+	v.bootWatcher = v.watchBoot(ctx)
 	exited, noteExit := context.WithCancel(ctx)
 	s := v.shim
 	v.exited = exited
@@ -181,7 +181,7 @@ func (v *vm) onGuestState(s driver.State) {
 				v.resyncAfterPause()
 			}
 			v.resyncGuest()
-			deliverSecrets(v)
+			v.deliverSecrets()
 		}
 		v.sendReport()
 	}

@@ -49,7 +49,7 @@ func (v *vm) prepareCgroup(a vmm.Action) (string, error) {
 	i := a.Instance
 	attempt := fmt.Sprintf("%d.%d.%d", i.Generation, i.Index, i.Attempt)
 	limits := isolate.LimitsOf(a.Assignment, !v.h.hasKVM())
-	if v.rec.Template != "" && testMachine(v.h).SealsTemplates() { // the first VM that touches a page also pays for that page of the sealed copy
+	if v.rec.Template != "" && v.h.testMachine().SealsTemplates() { // the first VM that touches a page also pays for that page of the sealed copy
 		limits.MemoryBytes += a.Assignment.Spec.MemoryBytes
 	}
 	return v.h.cgroups.Prepare(v.uid, attempt, limits)

@@ -12,7 +12,7 @@ import (
 const stopProgramTimeout = 5 * time.Second
 
 // stopProgram passes the grace period of a Stop to the agent, which otherwise uses that of its start.
-func stopProgram(ctx context.Context, v *vm, a vmm.Action) {
+func (v *vm) stopProgram(ctx context.Context, a vmm.Action) {
 	if a.StopOrder == nil || a.Assignment.GetSpec().GetBoot().GetProgram() == nil {
 		return
 	}

@@ -9,14 +9,14 @@ import (
 )
 
 // prefetchSecrets gets missing values in the background, so that a later start needs no server.
-func prefetchSecrets(v *vm, mounts []*blixardv1.SecretMount) {
+func (v *vm) prefetchSecrets(mounts []*blixardv1.SecretMount) {
 	if len(mounts) > 0 && v.rec != nil {
 		v.h.workers.Go(func() { _, _ = v.secrets.Get(v.h.ctx, mounts) }) // a start reports the error
 	}
 }
 
 // deliverSecrets passes the secrets to a running guest in the background, once. A guest that has booted without them is ended.
-func deliverSecrets(v *vm) {
+func (v *vm) deliverSecrets() {
 	if !v.alive || !v.rec.SecretsDue || v.stopDelivery != nil || !v.ready || v.paused {
 		return
 	}
@@ -24,7 +24,7 @@ func deliverSecrets(v *vm) {
 	v.stopDelivery = cancel
 	rec := *v.rec
 	v.h.workers.Go(func() {
-		err := sendSecrets(ctx, v, &rec)
+		err := v.sendSecrets(ctx, &rec)
 		v.q.push(func() {
 			if ctx.Err() != nil { // the instance has ended, or the next daemon repeats the delivery
 				return
@@ -45,7 +45,7 @@ func deliverSecrets(v *vm) {
 	})
 }
 
-func sendSecrets(ctx context.Context, v *vm, rec *record) error {
+func (v *vm) sendSecrets(ctx context.Context, rec *record) error {
 	list, err := v.secrets.Get(ctx, rec.Secrets)
 	if err != nil {
 		return err

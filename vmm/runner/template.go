@@ -32,7 +32,7 @@ func isEndedByHost(e *vmm.Exit) bool {
 }
 
 // openTemplate returns the template for a start, or nil if the VM must boot.
-func openTemplate(ctx context.Context, v *vm, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
+func (v *vm) openTemplate(ctx context.Context, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
 	q, ok := d.(*qemu.Driver)
 	if !ok || !vmm.SuitsTemplate(a) || v.mustBoot == a.Instance {
 		return nil

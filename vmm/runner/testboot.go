@@ -11,19 +11,19 @@ import (
 
 // BootKernel boots a kernel under QEMU, with an initrd whose agent powers off at once, and returns the
 // output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
-func BootKernel(ctx context.Context, h *Host, kernel, initrd []byte) (string, error) {
-	m := testMachine(h)
-	return m.TestBoot(ctx, testUser(h, m.Program), kernel, initrd)
+func (h *Host) BootKernel(ctx context.Context, kernel, initrd []byte) (string, error) {
+	m := h.testMachine()
+	return m.TestBoot(ctx, h.testUser(m.Program), kernel, initrd)
 }
 
-func testUser(h *Host, program string) *shim.User {
+func (h *Host) testUser(program string) *shim.User {
 	if h == nil || h.users == nil {
 		return nil
 	}
 	return h.withAccess(h.users.Last(), program, false)
 }
 
-func testMachine(h *Host) qemu.Machine {
+func (h *Host) testMachine() qemu.Machine {
 	if h != nil {
 		if q, ok := h.installed(blixardv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
 			return q.Machine()

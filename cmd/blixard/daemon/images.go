@@ -90,7 +90,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 			return err
 		}
 		var console string
-		if console, bootErr = runner.BootKernel(ctx, host, packed.Kernel, packed.Initrd); bootErr != nil {
+		if console, bootErr = host.BootKernel(ctx, packed.Kernel, packed.Initrd); bootErr != nil {
 			return bootErr
 		}
 		if err = hostkernel.CheckConsole(console); err == nil {

@@ -51,7 +51,7 @@ func removeBugs(src []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	imports := usedImports(f)
+	imports := f.usedImports()
 	for {
 		question := findOnCall(f.ast)
 		if question == nil {
@@ -186,7 +186,7 @@ func (f *file) decideCase(path []ast.Node, c *ast.CaseClause, condition ast.Node
 }
 
 // usedImports returns the paths of the imports that the file uses, as far as their names tell.
-func usedImports(f *file) (paths []string) {
+func (f *file) usedImports() (paths []string) {
 	for _, i := range f.ast.Imports {
 		if path := strings.Trim(i.Path.Value, `"`); astutil.UsesImport(f.ast, path) {
 			paths = append(paths, path)

@@ -22,7 +22,7 @@ import (
 // FetchSecret returns the value of a secret for the VM with a uid.
 type FetchSecret func(ctx context.Context, uid, name string) ([]byte, error)
 
-// ErrSecretDenied is the error of a Fetch that the servers have refused.
+// ErrSecretDenied is the error of a FetchSecret that the servers have refused.
 var ErrSecretDenied = errors.New("this host does not run a VM that uses the secret")
 
 // How long a start waits for the servers: if it has no value, and if it has that of an earlier start.

@@ -22,7 +22,7 @@ import (
 
 // neighborConn is a packet socket for one address on one link. The host's firewall does not affect it.
 type neighborConn struct {
-	// Link is the interface as it was at Open.
+	// Link is the interface as it was when the connection was opened.
 	Link    net.Interface
 	address netip.Addr
 	socket  *os.File

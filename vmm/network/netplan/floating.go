@@ -34,7 +34,7 @@ const (
 	refreshTicks = 5
 )
 
-// HolderVerb is the kind of an Action.
+// HolderVerb is the kind of a HolderAction.
 type HolderVerb int
 
 const (

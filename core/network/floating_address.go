@@ -50,20 +50,20 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	case old == nil && len(s.Addresses) >= limit:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.FloatingLimit, limit)
 	case old == nil && s.Owners.IsTaken(address):
-		return refusal(text.FloatingInNetwork, address)
+		return errState("", text.FloatingInNetwork, address)
 	}
 	a, hasHost := netip.MustParseAddr(address), false
 	for _, n := range s.nodesNear(a) {
 		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
-			return refusal(text.FloatingOfNode, address, n.Name)
+			return errState("", text.FloatingOfNode, address, n.Name)
 		}
 		if subnet, ok := hostSubnetOf(n, a); ok && isReserved(a, subnet) {
-			return refusal(text.FloatingReserved, address, subnet.String())
+			return errState("", text.FloatingReserved, address, subnet.String())
 		}
 		hasHost = hasHost || rankOf(n, a) > unfit
 	}
 	if !hasHost {
-		return refusal(text.FloatingNoHost, address)
+		return errState("", text.FloatingNoHost, address)
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
 	case uid != "" && uid != old.Uid:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, address, old.Uid, uid)
 	case vm != "" && old.Verified:
-		return refusal(text.FloatingHasPorts, address, vm)
+		return errState("", text.FloatingHasPorts, address, vm)
 	}
 	return nil
 }
@@ -89,9 +89,9 @@ func (s FloatingSite) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
 		switch {
 		case f.UsedBy != "":
 		case HostOf(op.Address) == f.Address:
-			return refusal(text.FloatingAdvertised, f.Address)
+			return errState("", text.FloatingAdvertised, f.Address)
 		case slices.Contains(op.Routes, netip.PrefixFrom(a, a.BitLen()).String()):
-			return refusal(text.FloatingOfMachine, f.Address)
+			return errState("", text.FloatingOfMachine, f.Address)
 		}
 	}
 	return nil
@@ -102,10 +102,6 @@ func (s FloatingSite) find(address string) *logv1.FloatingAddress {
 		return s.Addresses[i]
 	}
 	return nil
-}
-
-func refusal(t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
 }
 
 func hasAddress(n *logv1.Node, a netip.Addr) bool {

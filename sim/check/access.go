@@ -20,7 +20,7 @@ const notForged = "a forged message has no effect"
 
 func (ck *accessChecker) subscribe(w *env) {
 	ck.model = newRightsModel(w.World)
-	eachGeneration(w, func() { ck.commands = map[string]*logv1.Command{} })
+	w.eachGeneration(func() { ck.commands = map[string]*logv1.Command{} })
 	on(w, func(e world.RequestAccepted) { ck.onRequest(e.Command) })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon.Machine, &e.Output) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })

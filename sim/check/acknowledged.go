@@ -9,7 +9,7 @@ import (
 
 // checkAcknowledged checks that the final state contains every acknowledged change. A created VM
 // exists with its uid, unless a client may have deleted it. A deleted VM is gone or being deleted.
-func checkAcknowledged(w *env, v *cluster.State) {
+func (w *env) checkAcknowledged(v *cluster.State) {
 	deletes := map[string]int64{} // the latest time at which a Delete may have taken effect
 	for _, op := range w.clients.History {
 		if op.Verb == client.Delete {
@@ -20,8 +20,8 @@ func checkAcknowledged(w *env, v *cluster.State) {
 			deletes[op.Name] = max(deletes[op.Name], end)
 		}
 	}
-	checkSnapshotsKept(w, v)
-	checkLabels(w, v)
+	w.checkSnapshotsKept(v)
+	w.checkLabels(v)
 	for _, op := range w.clients.History {
 		if op.Error != nil || op.Return == 0 || op.VM == nil {
 			continue
@@ -41,7 +41,7 @@ func checkAcknowledged(w *env, v *cluster.State) {
 
 // checkSnapshotsKept checks that each acknowledged snapshot exists, unless a client may have deleted
 // it or its host was removed.
-func checkSnapshotsKept(w *env, v *cluster.State) {
+func (w *env) checkSnapshotsKept(v *cluster.State) {
 	drops := map[string]int64{}
 	for _, op := range w.clients.History {
 		if op.Verb == client.DeleteSnapshot {

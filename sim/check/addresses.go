@@ -31,8 +31,8 @@ const (
 )
 
 func (ck *addressesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = addressesChecker{owner: map[string]string{}} })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(func() { *ck = addressesChecker{owner: map[string]string{}} })
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.StateFollowed) { ck.checkUsage(w, e.State) })
 	on(w, func(world.StateLoaded) { ck.loadState(w, &w.Newest) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest) })
@@ -113,7 +113,7 @@ func (ck *addressesChecker) loadState(w *env, n *newest.State) {
 }
 
 // checkAttachments checks that each interface has the network and the fixed addresses of its spec.
-func checkAttachments(w *env, n *newest.State, vm *logv1.VM) {
+func (w *env) checkAttachments(n *newest.State, vm *logv1.VM) {
 	for i, want := range vm.GetSpec().NetworkInterfaces() {
 		var a *logv1.Attachment
 		if i < len(vm.Attachments) {
@@ -127,7 +127,7 @@ func checkAttachments(w *env, n *newest.State, vm *logv1.VM) {
 }
 
 func (ck *addressesChecker) claimResources(w *env, n *newest.State, vm *logv1.VM) {
-	checkAttachments(w, n, vm)
+	w.checkAttachments(n, vm)
 	for _, what := range w.heldBy(vm) {
 		w.checks["addresses"]++
 		if by := ck.owner[what]; by != "" {

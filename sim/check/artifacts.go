@@ -27,7 +27,7 @@ func ArtifactRetention() time.Duration {
 }
 
 func (ck *artifactsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.kept = nil })
+	w.eachGeneration(func() { ck.kept = nil })
 	on(w, func(e world.StateFollowed) {
 		if n := &w.Newest; e.Gap || n.ArtifactsChanged && n.Index == e.State.Revision() {
 			ck.checkReferences(w, e.State)

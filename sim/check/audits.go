@@ -25,11 +25,11 @@ var AuditPromises = []string{FollowsEntry, Immutable, AnswersTrials, ShimRules, 
 var AuditsDisabled bool
 
 // subscribeAudits subscribes the audits to a new world.
-func subscribeAudits(w *env) {
+func (w *env) subscribeAudits() {
 	if !AuditsDisabled {
-		subscribeRecords(w)
-		subscribeTrials(w)
-		subscribeShims(w)
-		subscribeMessages(w)
+		w.subscribeRecords()
+		w.subscribeTrials()
+		w.subscribeShims()
+		w.subscribeMessages()
 	}
 }

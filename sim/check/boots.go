@@ -33,7 +33,7 @@ func (ck *bootsChecker) subscribe(w *env) {
 		}
 		ck.reports[key] = append(ck.reports[key], e.Guest.Boot)
 	})
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 }
 
 func (ck *bootsChecker) onEntry(w *env, n *newest.State) {

@@ -50,10 +50,10 @@ type reservation struct {
 
 func (ck *capacityChecker) subscribe(w *env) {
 	ended := map[string][]*logv1.VM{}
-	eachGeneration(w, func() {
+	w.eachGeneration(func() {
 		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: ended, lastDisk: map[uint64]uint64{}}
 	})
-	on(w, func(e world.GuestStarted) { checkAllocated(w, e.Guest) })
+	on(w, func(e world.GuestStarted) { w.checkAllocated(e.Guest) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
 	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
 	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
@@ -104,12 +104,12 @@ func (ck *capacityChecker) checkDeallocated(w *env, n *newest.State, vm *logv1.V
 		w.FailRun("what is accounted is what was asked", "index %d: %s is deallocated, and has the placement %v", n.Index, vm.Name, p)
 	}
 	for _, g := range w.RunningGuests[vm.Uid] {
-		checkAllocated(w, g)
+		w.checkAllocated(g)
 	}
 }
 
 // checkAllocated checks a guest of the active placement. Other checkers judge guests that have no such placement.
-func checkAllocated(w *env, g *world.Guest) {
+func (w *env) checkAllocated(g *world.Guest) {
 	if n := &w.Newest; n.VMs != nil && !w.mayBeMisplaced(g) && !w.hasSpecAfterBackup(g) {
 		if vm := n.VMByUID(g.Instance.UID); vm.GetDeallocated() && vm.Placement.GetIncarnation().GetIndex() == g.Instance.Index {
 			w.FailRun(releasedEarly, "index %d: %s is deallocated, and %s runs on %s", n.Index, vm.Name, g.Instance, g.Machine.Name)

@@ -72,9 +72,9 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	} {
 		c.subscribe(e)
 	}
-	subscribeAudits(e)
+	e.subscribeAudits()
 
-	onGap(e, func(s *cluster.State) { e.before = newest.RecordsOf(s) })
+	e.onGap(func(s *cluster.State) { e.before = newest.RecordsOf(s) })
 	on(e, func(entry world.EntryApplied) {
 		for _, c := range entry.Changes {
 			e.before.Set(c.Key, c.Record)
@@ -87,12 +87,12 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 func on[E world.Event](w *env, f func(E)) { world.Observe(w.World, f) }
 
 // onEntry subscribes to each log entry, for a checker that only reads the newest state.
-func onEntry(w *env, f func(*env, *newest.State)) {
+func (w *env) onEntry(f func(*env, *newest.State)) {
 	on(w, func(world.EntryApplied) { f(w, &w.Newest) })
 }
 
 // onGap subscribes to the states that are loaded because entries were missed.
-func onGap(w *env, f func(*cluster.State)) {
+func (w *env) onGap(f func(*cluster.State)) {
 	on(w, func(e world.StateLoaded) {
 		if e.Gap {
 			f(e.State)
@@ -101,7 +101,7 @@ func onGap(w *env, f func(*cluster.State)) {
 }
 
 // eachGeneration calls reset now, and whenever the cluster is lost. Records of the log can't span a restore.
-func eachGeneration(w *env, reset func()) {
+func (w *env) eachGeneration(reset func()) {
 	reset()
 	on(w, func(world.ClusterLost) { reset() })
 }
@@ -109,7 +109,7 @@ func eachGeneration(w *env, reset func()) {
 // CheckEnd waits for a healed world to converge, and checks the whole run.
 func (c *Checkers) CheckEnd() {
 	w := c.w
-	if checkConvergence(w); w.IsOver() {
+	if w.checkConvergence(); w.IsOver() {
 		return
 	}
 	w.quiet.awaitQuiet(w)
@@ -119,19 +119,19 @@ func (c *Checkers) CheckEnd() {
 		}
 	}
 	if !w.IsOver() {
-		checkHistories(w)
+		w.checkHistories()
 	}
 	if v := w.View(); !w.IsOver() && v != nil {
-		checkAcknowledged(w, v)
-		checkQueries(w, v)
+		w.checkAcknowledged(v)
+		w.checkQueries(v)
 	}
 }
 
 // CheckHistories checks the operations of the clients so far.
-func (c *Checkers) CheckHistories() { checkHistories(c.w) }
+func (c *Checkers) CheckHistories() { c.w.checkHistories() }
 
 // CheckQuorum checks that a world makes progress while only a quorum is healed.
-func (c *Checkers) CheckQuorum() { checkQuorum(c.w) }
+func (c *Checkers) CheckQuorum() { c.w.checkQuorum() }
 
 // AwaitConvergence breaks a promise unless the world converges in time. since names the last disturbance.
 func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergence(promise, since) }

@@ -10,7 +10,7 @@ import (
 
 // checkConditions checks that a conditional change was rejected exactly if the VM had changed since
 // the read.
-func checkConditions(w *env) {
+func (w *env) checkConditions() {
 	type change struct {
 		at  uint64
 		uid string // empty: unknown
@@ -56,7 +56,7 @@ func checkConditions(w *env) {
 }
 
 // checkLabels checks that each VM ends with the labels of its newest acknowledged change.
-func checkLabels(w *env, v *cluster.State) {
+func (w *env) checkLabels(v *cluster.State) {
 	newest := map[string]*client.Operation{} // by uid
 	unanswered := map[string]uint64{}        // the newest change by name whose answer was lost
 	for _, op := range w.clients.History {

@@ -56,7 +56,7 @@ const placementLimit = time.Minute
 //   - No other guest runs, and deleted VMs leave no directory.
 //   - Every server has applied every entry, and every node has the list of servers.
 //   - The cluster has the highest level that all members support.
-func checkConvergence(w *env) {
+func (w *env) checkConvergence() {
 	w.checks["convergence"]++
 	if w.checkWrite("healed") {
 		w.awaitConvergence("desired equals observed", "healing")

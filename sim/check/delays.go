@@ -38,7 +38,7 @@ const (
 )
 
 func (ck *delaysChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = delaysChecker{map[string]attempt{}, map[string]uint32{}, map[string]attempt{}} })
+	w.eachGeneration(func() { *ck = delaysChecker{map[string]attempt{}, map[string]uint32{}, map[string]attempt{}} })
 	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon, e.Action) })
 	on(w, func(e world.BuildFailed) { ck.onBuildFailure(e.Daemon, e.Action) })
 }

@@ -238,7 +238,7 @@ func (ck *disksChecker) onDiskRemoval(w *env, m *world.Machine, dir *world.Dir, 
 }
 
 // checkDisksDeleted checks that the host of a deleted VM has not kept its disks as orphaned files.
-func checkDisksDeleted(w *env, vm *logv1.VM) {
+func (w *env) checkDisksDeleted(vm *logv1.VM) {
 	m := w.LiveHost(vm.Placement.GetNodeId())
 	if m == nil || vm.Placement.Leaving || w.Generation > 1 {
 		return
@@ -265,7 +265,7 @@ func (ck *disksChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command
 		}
 		if c.Old != nil && c.Old.Uid != c.New.GetUid() {
 			if ck.deleted[c.Old.Uid] = !c.Old.KeepDisks; !c.Old.KeepDisks {
-				checkDisksDeleted(w, c.Old)
+				w.checkDisksDeleted(c.Old)
 			}
 			continue
 		}

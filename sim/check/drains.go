@@ -22,7 +22,7 @@ import (
 type drainsChecker struct{}
 
 func (ck *drainsChecker) subscribe(w *env) {
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 }
 
 func (ck *drainsChecker) onEntry(w *env, n *newest.State) {

@@ -16,7 +16,7 @@ type durabilityChecker struct {
 }
 
 func (ck *durabilityChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.sent = map[logAt]uint64{} })
+	w.eachGeneration(func() { ck.sent = map[logAt]uint64{} })
 	on(w, func(e world.NodeStepped) {
 		for i := range e.Output.Messages {
 			if m := e.Output.Messages[i].Raft; m != nil && !ck.isStored(w, e.Daemon.Machine, m) {

@@ -38,7 +38,7 @@ const (
 
 func (ck *effectsChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
-	onGap(w, func(*cluster.State) { ck.idle = false })
+	w.onGap(func(*cluster.State) { ck.idle = false })
 }
 
 func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {

@@ -29,7 +29,7 @@ type eventRule[T any] struct {
 
 func (ck *eventsChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
-	onGap(w, func(*cluster.State) { ck.records = map[string]proto.Message{} })
+	w.onGap(func(*cluster.State) { ck.records = map[string]proto.Message{} })
 }
 
 // keepsPlacement reports whether a VM stays where it is placed. After a restore, the placement takes

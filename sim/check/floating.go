@@ -42,7 +42,7 @@ const (
 
 func (ck *floatingChecker) subscribe(w *env) {
 	ck.held, ck.records = map[*world.Machine][]heldAddress{}, map[string]*logv1.FloatingAddress{}
-	onGap(w, func(s *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(s)) })
+	w.onGap(func(s *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(s)) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e world.HolderStepped) { ck.onStep(w, e) })
 }

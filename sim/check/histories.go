@@ -13,9 +13,9 @@ import (
 // outcome may take effect at any later time, or never.
 //
 // The search skips the names that the witness checker has proven, except in every sixteenth seed.
-func checkHistories(w *env) {
-	checkRealTimeOrder(w)
-	checkConditions(w)
+func (w *env) checkHistories() {
+	w.checkRealTimeOrder()
+	w.checkConditions()
 	byName := HistoriesByName(w.clients.History)
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		if provesLinearizable(w.requests.executed, byName[name]) && w.Config.Seed%16 != 0 {

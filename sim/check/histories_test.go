@@ -32,7 +32,7 @@ func checkHistory(t *testing.T, ops ...*client.Operation) *world.Failure {
 			op.Return = op.Call + 5
 		}
 	}
-	checkHistories(w)
+	w.checkHistories()
 	return w.Failure
 }
 

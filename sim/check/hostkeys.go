@@ -20,7 +20,7 @@ type hostKeysChecker struct {
 const oneHostKey = "a VM has one host key for life"
 
 func (ck *hostKeysChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = hostKeysChecker{} })
+	w.eachGeneration(func() { *ck = hostKeysChecker{} })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 }
 

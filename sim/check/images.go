@@ -27,7 +27,7 @@ const (
 
 func (ck *imagesChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
-	onGap(w, ck.loadState)
+	w.onGap(ck.loadState)
 }
 
 func (ck *imagesChecker) loadState(v *cluster.State) {

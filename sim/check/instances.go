@@ -21,7 +21,7 @@ type instancesChecker struct {
 }
 
 func (ck *instancesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.forks = map[shim.Instance]bool{} })
+	w.eachGeneration(func() { ck.forks = map[shim.Instance]bool{} })
 	on(w, func(e world.DirRemoved) {
 		if e.Machine.Generation < w.Generation {
 			maps.DeleteFunc(ck.forks, func(i shim.Instance, _ bool) bool { return i.UID == e.Dir.UID })

@@ -6,7 +6,7 @@ import "github.com/blixard/blixard/sim/world"
 type leadersChecker struct{ byTerm map[uint64]string }
 
 func (ck *leadersChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.byTerm = map[uint64]string{} })
+	w.eachGeneration(func() { ck.byTerm = map[uint64]string{} })
 	on(w, func(e world.NodeStepped) {
 		if term := e.Daemon.Node.Leads(); term != 0 && e.Daemon.Machine.Server {
 			ck.onLeader(w, e.Daemon.Machine, term)

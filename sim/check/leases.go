@@ -65,7 +65,7 @@ func (ck *leasesChecker) onPageWrite(w *env, m *world.Machine, p *shim.Page, old
 }
 
 // checkRecordedLease compares the lease of a running guest with its placement.
-func checkRecordedLease(w *env, g *world.Guest, p *logv1.Placement) {
+func (w *env) checkRecordedLease(g *world.Guest, p *logv1.Placement) {
 	s := g.Dir.Shim
 	if s == nil || s.Logic.Phase != shim.Running || g.Dying || p.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return

@@ -16,8 +16,8 @@ type levelsChecker struct {
 
 func (ck *levelsChecker) subscribe(w *env) {
 	ck.supported = map[uint64]uint32{}
-	eachGeneration(w, func() { ck.level = 0 })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(func() { ck.level = 0 })
+	w.onEntry(ck.onEntry)
 	on(w, func(world.StateLoaded) { ck.onEntry(w, &w.Newest) })
 	on(w, func(e world.LevelDeclared) { ck.supported[e.Node] = max(ck.supported[e.Node], e.Level) })
 	on(w, func(e world.StateSeen) {

@@ -28,7 +28,7 @@ type logEntry struct {
 }
 
 func (ck *logsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.at = map[logAt]logEntry{} })
+	w.eachGeneration(func() { ck.at = map[logAt]logEntry{} })
 	on(w, func(e world.EntryStored) { ck.onDurableEntry(w, e.Machine, e.Disk, e.Key, e.Value) })
 }
 

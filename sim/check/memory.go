@@ -15,7 +15,7 @@ type memoryChecker struct{}
 const accounted = "what runs is accounted"
 
 func (ck *memoryChecker) subscribe(w *env) {
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 }
 

@@ -18,7 +18,7 @@ type daemonModel struct {
 	deadlines   map[uint32]int64 // of the leases that the daemon has extended in epoch, by length
 }
 
-func subscribeMessages(w *env) {
+func (w *env) subscribeMessages() {
 	models, rounds, leaders := map[*world.Machine]*daemonModel{}, map[string]bool{}, map[[2]uint64]uint64{}
 	on(w, func(e world.DaemonStarted) {
 		models[e.Daemon.Machine] = &daemonModel{forwardedAt: map[string]int64{}, deadlines: map[uint32]int64{}}

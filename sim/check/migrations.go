@@ -27,8 +27,8 @@ type handover struct {
 
 func (ck *migrationsChecker) subscribe(w *env) {
 	ck.handed, ck.runner, ck.memory = map[shim.Instance]handover{}, map[incarnation]string{}, map[incarnation]uint64{}
-	eachGeneration(w, func() { ck.disks = map[incarnation]uint64{} })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(func() { ck.disks = map[incarnation]uint64{} })
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest, e.Mirrored) })
 	on(w, func(e world.GuestResumed) { ck.onResume(w, e.Guest) })
@@ -163,7 +163,7 @@ func (ck *migrationsChecker) onTakeover(w *env, g *world.Guest) {
 	}
 	if g.Runner != "" {
 		w.CountEvent("NixMigrated")
-		checkRoots(w, g.Machine)
+		w.checkRoots(g.Machine)
 	}
 }
 

@@ -33,7 +33,7 @@ type ordersChecker struct {
 }
 
 func (ck *ordersChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.answers = map[string]*logv1.Response{} })
+	w.eachGeneration(func() { ck.answers = map[string]*logv1.Response{} })
 	on(w, func(e world.EntryApplied) {
 		w.checks["orders"]++
 		checkOrders(w.World, w.before, e.Changes, w.access.acceptedCommand(e.Changes))
@@ -50,7 +50,7 @@ func (ck *ordersChecker) subscribe(w *env) {
 		}
 	})
 	on(w, func(world.RestoreBegun) { ck.saved = w.Saved })
-	onGap(w, func(s *cluster.State) {
+	w.onGap(func(s *cluster.State) {
 		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(s))
 		ck.saved = nil
 	})

@@ -25,7 +25,7 @@ func (ck *placedChecker) subscribe(w *env) {
 			return true
 		})
 	})
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 	on(w, func(world.StateLoaded) { ck.checkAllGuests(w) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest, "is started") })
 	on(w, func(e world.GuestResumed) { ck.checkGuest(w, e.Guest, "continues") })
@@ -143,7 +143,7 @@ func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
 		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
 			n.Index, i, what, g.Machine.Name, vm.Name, p.NodeId, p.Incarnation.GetIndex())
 	default:
-		checkRecordedLease(w, g, p)
+		w.checkRecordedLease(g, p)
 	}
 }
 

@@ -29,12 +29,12 @@ type policyRecord struct {
 }
 
 func (ck *policyChecker) subscribe(w *env) {
-	eachGeneration(w, func() {
+	w.eachGeneration(func() {
 		*ck = policyChecker{map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}, map[string]*logv1.VM{}, map[[4]any]uint32{}}
 	})
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	onGap(w, func(*cluster.State) { ck.loadState(&w.Newest) })
+	w.onGap(func(*cluster.State) { ck.loadState(&w.Newest) })
 	on(w, func(e world.ExitRecorded) { ck.onExit(w, e.Dir) })
 }
 

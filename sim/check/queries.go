@@ -25,16 +25,16 @@ type queriesChecker struct {
 }
 
 func (ck *queriesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.queriedAt = 0 })
+	w.eachGeneration(func() { ck.queriedAt = 0 })
 	on(w, func(e world.StateLoaded) {
 		if index := w.Newest.Index; index > ck.queriedAt+ck.queriedAt/2 { // less often as the state grows
 			ck.queriedAt = index
-			checkQueries(w, e.State)
+			w.checkQueries(e.State)
 		}
 	})
 }
 
-func checkQueries(w *env, v *cluster.State) {
+func (w *env) checkQueries(v *cluster.State) {
 	w.checks["queries"]++
 	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
 		for key, record := range v.AllRecords() {

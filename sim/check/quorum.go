@@ -15,7 +15,7 @@ import (
 //
 // The broken machines don't respond at all: they are off, partitioned or paused. Nothing is
 // guaranteed for permanent partial failures, such as a host that sends but doesn't receive.
-func checkQuorum(w *env) {
+func (w *env) checkQuorum() {
 	w.checks["quorum"]++
 	if !w.checkWrite("quorum") {
 		return

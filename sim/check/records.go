@@ -27,7 +27,7 @@ type recordsEntry struct {
 	wrong    string // the first field that has broken its rule
 }
 
-func subscribeRecords(w *env) {
+func (w *env) subscribeRecords() {
 	log := map[uint64][][]byte{}          // the durable versions of each entry that is not applied yet
 	stored := map[string]cluster.Change{} // the last change of each key, with its encoding at that time
 	checksAll := false                    // a node was renamed or deleted, which affects unchanged records

@@ -50,7 +50,7 @@ const (
 
 func (ck *replicasChecker) subscribe(w *env) {
 	*ck = replicasChecker{abandoned: map[*blocks.Copy]bool{}, recovered: map[string]*logv1.Incarnation{}, triedAt: map[string]int64{}}
-	onGap(w, func(*cluster.State) {
+	w.onGap(func(*cluster.State) {
 		ck.records = map[string]*logv1.ClusterVolume{}
 		for _, v := range world.SortedValues(w.Newest.Volumes) {
 			ck.records[v.Name] = v
@@ -63,9 +63,9 @@ func (ck *replicasChecker) subscribe(w *env) {
 		}
 	})
 	on(w, func(e mirrors.DataLost) { w.FailRun(opensCurrent, "volume %s: %s", e.Name, e.Text) })
-	on(w, func(e world.GuestStarted) { checkUsesWriters(w, e.Guest) })
+	on(w, func(e world.GuestStarted) { w.checkUsesWriters(e.Guest) })
 	on(w, func(e mirrors.SessionStarting) {
-		checkSingleWriter(w, e)
+		w.checkSingleWriter(e)
 		ck.onSession(w, e.Volume)
 	})
 	on(w, func(e mirrors.Replaced) {
@@ -195,11 +195,11 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 	}
 	if len(ck.versions) > 0 {
 		for _, vm := range world.SortedValues(n.VMs) {
-			checkCopyNodes(w, n, vm)
+			w.checkCopyNodes(n, vm)
 		}
 	}
 	for _, c := range n.ChangedVMs {
-		checkCopyNodes(w, n, n.VMs[c.Name])
+		w.checkCopyNodes(n, n.VMs[c.Name])
 	}
 }
 
@@ -236,14 +236,14 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 					index, is.Name, is.Spec.Copies, staying, c.NodeId)
 			}
 			if !c.Removing {
-				checkKeepsTakeover(w, is, c.NodeId)
+				w.checkKeepsTakeover(is, c.NodeId)
 			}
 		}
 	}
 }
 
 // checkKeepsTakeover checks that a retired copy is not on the only host that could take over the VM of a volume.
-func checkKeepsTakeover(w *env, v *logv1.ClusterVolume, retired uint64) {
+func (w *env) checkKeepsTakeover(v *logv1.ClusterVolume, retired uint64) {
 	n := &w.Newest
 	for _, vm := range world.SortedValues(n.VMs) {
 		wantsOne := func(h *logv1.VolumeHold) bool { return n.Volumes[h.Volume].GetSpec().GetCopies() < 2 }
@@ -315,7 +315,7 @@ func (ck *replicasChecker) onRemoval(w *env, m *world.Machine, file *world.Volum
 }
 
 // checkCopyNodes compares VM.copy_nodes with the in-sync copies. The VM may be nil.
-func checkCopyNodes(w *env, n *newest.State, vm *logv1.VM) {
+func (w *env) checkCopyNodes(n *newest.State, vm *logv1.VM) {
 	if len(vm.GetVolumes())+len(vm.GetCopyNodes()) == 0 {
 		return
 	}
@@ -332,7 +332,7 @@ func checkCopyNodes(w *env, n *newest.State, vm *logv1.VM) {
 }
 
 // checkUsesWriters checks that a guest starts with the writer's copy of each replicated volume.
-func checkUsesWriters(w *env, g *world.Guest) {
+func (w *env) checkUsesWriters(g *world.Guest) {
 	for _, c := range g.Mounts {
 		v, file := w.Newest.Volumes[c.Volume.Name], g.Machine.Volumes[c.Volume.Uid]
 		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.mayBeMisplaced(g) {
@@ -345,7 +345,7 @@ func checkUsesWriters(w *env, g *world.Guest) {
 }
 
 // checkSingleWriter checks that no other guest may write the volume of a new session.
-func checkSingleWriter(w *env, e mirrors.SessionStarting) {
+func (w *env) checkSingleWriter(e mirrors.SessionStarting) {
 	for _, m := range w.Machines {
 		if v := m.Volumes[e.Volume.UID]; e.Guest != nil && v != nil && v.Blocks != nil && v.Blocks.Session != nil {
 			if s := v.Blocks.Session; s.Guest != nil && s.Guest.MayWrite() {

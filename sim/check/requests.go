@@ -20,7 +20,7 @@ type requestsChecker struct {
 }
 
 func (ck *requestsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = requestsChecker{map[string]uint64{}, map[string]uint64{}} })
+	w.eachGeneration(func() { *ck = requestsChecker{map[string]uint64{}, map[string]uint64{}} })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e client.RequestExpired) { ck.recordExpired(e.Key, e.Revision) })
 }

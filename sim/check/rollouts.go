@@ -27,8 +27,8 @@ type rolloutsChecker struct {
 }
 
 func (ck *rolloutsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = rolloutsChecker{} })
-	onGap(w, ck.loadState)
+	w.eachGeneration(func() { *ck = rolloutsChecker{} })
+	w.onGap(ck.loadState)
 	on(w, ck.onPlanned)
 	on(w, func(e world.EntryApplied) {
 		if ck.checkEntry(w.World, w.access.acceptedCommand(e.Changes)) {

@@ -15,10 +15,10 @@ import (
 type rootsChecker struct{}
 
 func (ck *rootsChecker) subscribe(w *env) {
-	on(w, func(e world.RootsChanged) { checkRoots(w, e.Machine) })
+	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
 }
 
-func checkRoots(w *env, m *world.Machine) {
+func (w *env) checkRoots(m *world.Machine) {
 	m.Dirs.Scan(func(uid string, d *world.Dir) bool {
 		if d.Guest == nil || d.Guest.Runner == "" {
 			return true

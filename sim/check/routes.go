@@ -39,9 +39,9 @@ const (
 
 func (ck *routesChecker) subscribe(w *env) {
 	reset := func() { *ck = routesChecker{map[netplan.Route]uint64{}, map[uint64]uint64{}} }
-	eachGeneration(w, reset)
-	onGap(w, func(*cluster.State) { reset() })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(reset)
+	w.onGap(func(*cluster.State) { reset() })
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.TableApplied) { ck.checkPlan(w, e.Machine) })
 }
 
@@ -66,8 +66,8 @@ func (ck *routesChecker) onEntry(w *env, n *newest.State) {
 			delete(ck.ended, r)
 		}
 		if vm := n.VMs[c.Name]; vm == c.New && vm != nil {
-			checkPublished(w, n, vm)
-			checkNotSeparated(w, n, vm)
+			w.checkPublished(n, vm)
+			w.checkNotSeparated(n, vm)
 		}
 	}
 	for _, id := range n.ChangedNodes {
@@ -132,7 +132,7 @@ func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 	return list
 }
 
-func checkPublished(w *env, n *newest.State, vm *logv1.VM) {
+func (w *env) checkPublished(n *newest.State, vm *logv1.VM) {
 	for _, f := range forwardsOf(vm) {
 		for _, other := range world.SortedValues(n.VMs) {
 			if other != vm && slices.ContainsFunc(forwardsOf(other), func(o netplan.Forward) bool {
@@ -146,7 +146,7 @@ func checkPublished(w *env, n *newest.State, vm *logv1.VM) {
 }
 
 // checkNotSeparated checks a VM that this entry has placed, against the VMs that had a host before.
-func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
+func (w *env) checkNotSeparated(n *newest.State, vm *logv1.VM) {
 	if vm.Placement.GetIncarnation().GetIndex() != n.Index {
 		return
 	}

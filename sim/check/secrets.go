@@ -28,8 +28,8 @@ type secretsChecker struct {
 }
 
 func (ck *secretsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = secretsChecker{} })
-	onGap(w, ck.loadState)
+	w.eachGeneration(func() { *ck = secretsChecker{} })
+	w.onGap(ck.loadState)
 	on(w, func(e world.EntryApplied) {
 		if ck.checkEntry(w.World, e.Changes, w.access.acceptedCommand(e.Changes)) {
 			w.checks["secrets"]++

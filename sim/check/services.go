@@ -102,7 +102,7 @@ func (ck *servicesChecker) noteStops(uid string) {
 		}
 	}
 	for _, g := range guests {
-		if ck.stops[g] == nil && g.Dir.Guest == g && !shouldKeepRunning(ck.env, g.Machine, g.Dir) {
+		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.env.shouldKeepRunning(g.Machine, g.Dir) {
 			ck.stops[g] = &replicaStop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
 		}
 	}

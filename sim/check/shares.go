@@ -13,7 +13,7 @@ type sharesChecker struct{}
 const hasShares = "a VM has its shares where it runs"
 
 func (ck *sharesChecker) subscribe(w *env) {
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 }
 

@@ -13,7 +13,7 @@ type shimModel struct {
 	pending map[[2]uint64]int // the requests without a reply, by connection and id
 }
 
-func subscribeShims(w *env) {
+func (w *env) subscribeShims() {
 	models := map[*world.Shim]*shimModel{}
 	on(w, func(e world.ShimStepping) {
 		s := e.Shim

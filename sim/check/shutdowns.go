@@ -46,15 +46,15 @@ const (
 
 func (ck *shutdownsChecker) subscribe(w *env) {
 	ck.nodes, ck.ordered = map[*world.Machine]*nodeShutdown{}, map[stopID]bool{}
-	eachGeneration(w, func() { ck.stopped = map[string]shim.Instance{} })
+	w.eachGeneration(func() { ck.stopped = map[string]shim.Instance{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, e.Output.Actions) })
-	on(w, func(e world.GuestStarted) { checkShutDownHost(w, w.Newest.Nodes[e.Guest.Machine.ID]) })
+	on(w, func(e world.GuestStarted) { w.checkShutDownHost(w.Newest.Nodes[e.Guest.Machine.ID]) })
 	on(w, func(e world.StopBegun) {
 		if ck.ordered[stopID{e.Action.Instance, e.Daemon.PID, e.Action.ID}] {
 			ck.stopped[e.Action.Instance.UID] = e.Action.Instance
 		}
 	})
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 }
 
 func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actions []vmm.Action) {
@@ -89,7 +89,7 @@ func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actio
 
 func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 	for _, id := range n.ChangedNodes {
-		checkShutDownHost(w, n.Nodes[id])
+		w.checkShutDownHost(n.Nodes[id])
 	}
 	for _, c := range n.ChangedVMs {
 		vm, p := c.New, c.New.GetPlacement()
@@ -97,7 +97,7 @@ func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 			continue
 		}
 		if p.Evacuated && !c.Old.GetPlacement().GetEvacuated() {
-			checkEvacuation(w, n, vm)
+			w.checkEvacuation(n, vm)
 		}
 		i, st := ck.stopped[vm.Uid], vm.Status
 		isFinal := vm.FinishedRun == vm.RunGeneration && c.Old.GetFinishedRun() != vm.FinishedRun && st.Attempt == i.Attempt
@@ -118,7 +118,7 @@ func wasAskedToStop(m *world.Machine, i shim.Instance) bool {
 }
 
 // checkShutDownHost checks that a boot whose shutdown is recorded as complete has no guest.
-func checkShutDownHost(w *env, n *logv1.Node) {
+func (w *env) checkShutDownHost(n *logv1.Node) {
 	if !n.GetHost().GetShutdown().GetComplete() {
 		return
 	}
@@ -130,7 +130,7 @@ func checkShutDownHost(w *env, n *logv1.Node) {
 }
 
 // checkEvacuation checks a VM that the last entry has ordered to leave a host that shuts down.
-func checkEvacuation(w *env, n *newest.State, vm *logv1.VM) {
+func (w *env) checkEvacuation(n *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
 	switch p := vm.Placement; {
 	case slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return w.mustLeaveVolume(h, p.NodeId) }):

@@ -30,8 +30,8 @@ const (
 
 func (ck *snapshotsChecker) subscribe(w *env) {
 	ck.contents = map[string]content{}
-	eachGeneration(w, func() { ck.done = map[string]bool{} })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(func() { ck.done = map[string]bool{} })
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.SnapshotTaken) { ck.onTaken(w, e.Machine, e.Snapshot) })
 	on(w, func(e world.SnapshotRestored) { ck.onResume(w, e.Machine, e.Dir) })
 	on(w, func(e world.SnapshotDownloaded) { ck.checkContent(w, e.Machine, e.Snapshot) })

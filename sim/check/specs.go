@@ -28,10 +28,10 @@ type specOf struct {
 }
 
 func (ck *specsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = newSpecsChecker() })
-	onEntry(w, ck.onEntry)
+	w.eachGeneration(func() { *ck = newSpecsChecker() })
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	onGap(w, func(*cluster.State) { ck.loadState(w, &w.Newest) })
+	w.onGap(func(*cluster.State) { ck.loadState(w, &w.Newest) })
 }
 
 func newSpecsChecker() specsChecker {

@@ -16,7 +16,7 @@ import (
 type spreadChecker struct{}
 
 func (ck *spreadChecker) subscribe(w *env) {
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 }
 
 func (ck *spreadChecker) onEntry(w *env, n *newest.State) {

@@ -32,11 +32,11 @@ const (
 )
 
 func (ck *startsChecker) subscribe(w *env) {
-	eachGeneration(w, func() {
+	w.eachGeneration(func() {
 		ck.before, ck.recorded = map[uint64][]uint64{}, map[uint64][]recordedStart{}
 		ck.storedByOther, ck.mustWait = map[recordedStart]string{}, map[*world.Machine]bool{}
 	})
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 	on(w, func(e world.DaemonStarted) { ck.onDaemonStart(e.Daemon, e.Number) })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, &e.Output) })
 	on(w, func(e world.ServerRefused) { ck.onRefusal(w, e.Machine, e.Directory) })

@@ -12,7 +12,7 @@ type stateAt struct {
 }
 
 func (ck *statesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { ck.at = map[uint64]stateAt{} })
+	w.eachGeneration(func() { ck.at = map[uint64]stateAt{} })
 	on(w, func(e world.StateSeen) { ck.checkHash(w, e.Machine, e.State.Revision(), e.Hash) })
 }
 

@@ -15,7 +15,7 @@ type textsChecker struct{ names texttest.Names }
 
 func (ck *textsChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })
-	onGap(w, ck.loadState)
+	w.onGap(ck.loadState)
 	on(w, func(e client.OperationEnded) { ck.onError(w, e.Operation.Error) })
 }
 

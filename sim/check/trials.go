@@ -23,7 +23,7 @@ import (
 // entriesPerTrial is the average distance between two trials.
 const entriesPerTrial = 4
 
-func subscribeTrials(w *env) {
+func (w *env) subscribeTrials() {
 	r, seen := chance.Stream(w.Config.Seed, "trials"), uint64(0)
 	on(w, func(f world.StateFollowed) {
 		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
@@ -31,9 +31,9 @@ func subscribeTrials(w *env) {
 				w.checks["trials"]++
 				if users := f.State.Users(); len(users) > 0 && r.IntN(4) == 0 {
 					role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
-					tryCommandAs(w, f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
-				} else if r.IntN(8) > 0 || !tryLateStart(w, r, f.State) {
-					tryCommand(w, f.State.Freeze(), w.before, drawOp(r, f.State))
+					w.tryCommandAs(f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
+				} else if r.IntN(8) > 0 || !w.tryLateStart(r, f.State) {
+					w.tryCommand(f.State.Freeze(), w.before, drawOp(r, f.State))
 				}
 			}
 		}
@@ -96,7 +96,7 @@ func pickRecord[T any](r *rand.Rand, all func(func(*T) bool)) *T {
 }
 
 // nextCommand returns the command of an operation, for the next entry of a state.
-func nextCommand(w *env, s *cluster.State, op proto.Message) *logv1.Command {
+func (w *env) nextCommand(s *cluster.State, op proto.Message) *logv1.Command {
 	cmd := client.NewOperation(op).Command
 	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", s.Revision(), 0), []byte{1}
 	cmd.LoggedTime, cmd.WallTime = s.Meta().LoggedTime+1, w.Now
@@ -107,13 +107,13 @@ func nextCommand(w *env, s *cluster.State, op proto.Message) *logv1.Command {
 }
 
 // tryCommandAs gives a user a role in a copy of the newest state, and checks whether the user may send an operation.
-func tryCommandAs(w *env, fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
+func (w *env) tryCommandAs(fork *cluster.State, op proto.Message, user *logv1.User, role logv1.Role) {
 	last := fork.Meta()
 	if user.Key == "" || fork.NeedsPlaceOp() { // the first entry would change the records
 		return
 	}
-	fork.Apply(last.Applied+1, last.AppliedTerm, nextCommand(w, fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
-	cmd := nextCommand(w, fork, op)
+	fork.Apply(last.Applied+1, last.AppliedTerm, w.nextCommand(fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
+	cmd := w.nextCommand(fork, op)
 	cmd.Principal, cmd.Credential = user.Name, &logv1.Credential{Key: user.Key}
 	var withRole newest.Records
 	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().NetworkInterfaces()) > 0 { // the role limits the ports
@@ -122,7 +122,7 @@ func tryCommandAs(w *env, fork *cluster.State, op proto.Message, user *logv1.Use
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
 	promise, why := checkRole(w.before, cmd, role, resp.Error)
 	if promise == "" && withRole != nil {
-		countRefusal(w, resp)
+		w.countRefusal(resp)
 		promise, why = refusals.Check(withRole, cmd, resp.Error)
 	}
 	if promise != "" {
@@ -130,18 +130,18 @@ func tryCommandAs(w *env, fork *cluster.State, op proto.Message, user *logv1.Use
 	}
 }
 
-func countRefusal(w *env, resp *logv1.Response) {
+func (w *env) countRefusal(resp *logv1.Response) {
 	if resp.Error != nil {
 		w.CountEvent("Refused" + resp.Error.Reason)
 	}
 }
 
 // tryCommand applies an operation to a copy of a state, which has the records before.
-func tryCommand(w *env, fork *cluster.State, before newest.Records, op proto.Message) {
-	last, cmd := fork.Meta(), nextCommand(w, fork, op)
+func (w *env) tryCommand(fork *cluster.State, before newest.Records, op proto.Message) {
+	last, cmd := fork.Meta(), w.nextCommand(fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
 	e := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
-	countRefusal(w, resp)
+	w.countRefusal(resp)
 	_, why := refusals.Check(e.before, cmd, resp.Error)
 	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm().GetNamePrefix() != "" { // package refusals leaves out validation
 		why = fmt.Sprint("is valid, and is refused: ", resp.Error)

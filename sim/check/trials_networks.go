@@ -45,18 +45,18 @@ func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
 }
 
 // tryLateStart takes a port or its address away from a stopped VM, and then starts the VM. The result is false without such a VM.
-func tryLateStart(w *env, r *rand.Rand, s *cluster.State) bool {
+func (w *env) tryLateStart(r *rand.Rand, s *cluster.State) bool {
 	vm := pickVM(r, s, func(vm *logv1.VM) bool { return vm.Deallocated && len(publishedBy(vm)) > 0 })
 	if vm == nil {
 		return false
 	}
 	f, fork := chance.Pick(r, publishedBy(vm)...), s.Freeze()
 	if f.Address != "" {
-		tryCommand(w, fork, w.before, &logv1.DeleteFloatingAddressOp{Address: f.Address})
+		w.tryCommand(fork, w.before, &logv1.DeleteFloatingAddressOp{Address: f.Address})
 	} else {
-		tryCommand(w, fork, w.before, &logv1.AllowHostPortsOp{Name: vmspec.DefaultNetwork, Ports: []*logv1.PortRange{{Port: f.HostPort, Protocol: f.Protocol}}})
+		w.tryCommand(fork, w.before, &logv1.AllowHostPortsOp{Name: vmspec.DefaultNetwork, Ports: []*logv1.PortRange{{Port: f.HostPort, Protocol: f.Protocol}}})
 	}
-	tryCommand(w, fork, newest.RecordsOf(fork), &logv1.PowerOp{Name: vm.Name, Run: true})
+	w.tryCommand(fork, newest.RecordsOf(fork), &logv1.PowerOp{Name: vm.Name, Run: true})
 	return true
 }
 

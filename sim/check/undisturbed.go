@@ -32,7 +32,7 @@ func (ck *undisturbedChecker) onAction(w *env, m *world.Machine, a vmm.Action) {
 		return
 	}
 	// A daemon that was paused may have missed that the guest became ready.
-	if !shouldKeepRunning(w, m, d) || w.PausedSince(m, g.ForkedAt) {
+	if !w.shouldKeepRunning(m, d) || w.PausedSince(m, g.ForkedAt) {
 		return
 	}
 	if g.FailedProbes == 0 || g.FailedProbes < g.FailureThreshold {
@@ -52,7 +52,7 @@ func (ck *undisturbedChecker) onTimer(w *env, s *world.Shim) {
 
 // shouldKeepRunning reports whether the newest state requires this very instance to run here, with
 // no restart pending.
-func shouldKeepRunning(w *env, m *world.Machine, d *world.Dir) bool {
+func (w *env) shouldKeepRunning(m *world.Machine, d *world.Dir) bool {
 	i := d.Guest.Instance
 	vm := w.Newest.VMByUID(i.UID)
 	p := vm.GetPlacement()

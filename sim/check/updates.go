@@ -33,7 +33,7 @@ const (
 
 func (ck *updatesChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
-	onGap(w, ck.loadState)
+	w.onGap(ck.loadState)
 }
 
 func (ck *updatesChecker) loadState(v *cluster.State) {

@@ -33,7 +33,7 @@ type votesChecker struct {
 }
 
 func (ck *votesChecker) subscribe(w *env) {
-	onGap(w, ck.loadState)
+	w.onGap(ck.loadState)
 	on(w, func(e world.EntryApplied) {
 		if ck.checkEntry(w.World, w.access.acceptedCommand(e.Changes)) {
 			w.checks["votes"]++

@@ -16,7 +16,7 @@ import (
 
 // checkRealTimeOrder checks that no response has an older revision than one that preceded its
 // request.
-func checkRealTimeOrder(w *env) {
+func (w *env) checkRealTimeOrder() {
 	var answered []*client.Operation
 	for _, op := range w.clients.History {
 		if op.Verb != client.StaleGet && op.Return != 0 && !op.Unknown && op.Revision != 0 {

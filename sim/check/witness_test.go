@@ -31,7 +31,7 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 	} {
 		w := newEnv(t)
 		w.clients.History = c.history
-		checkHistories(w)
+		w.checkHistories()
 		if (w.Failure != nil) != c.broken || w.checks["witness"] == 0 && !c.broken {
 			t.Errorf("%s: %v", c.what, w.Failure)
 		}

@@ -20,7 +20,7 @@ const (
 )
 
 func (ck *writableLayersChecker) subscribe(w *env) {
-	onEntry(w, ck.onEntry)
+	w.onEntry(ck.onEntry)
 }
 
 func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {

@@ -225,10 +225,8 @@ func (e ordersEntry) wrongTags(old, now proto.Message) string {
 		return ""
 	}
 	c := e.cmd.GetTags()
-	_, isVM := old.(*logv1.VM)
-	hasNewSpec := isVM && old.(*logv1.VM).SpecGeneration != now.(*logv1.VM).SpecGeneration // a spec has labels too
 	return cmp.Or(
-		nameIf("the labels", !hasNewSpec && !keepsOthers(was.GetTags().GetLabels(), is.GetTags().GetLabels(), c.GetLabels(), c.GetRemoveLabels())),
+		nameIf("the labels", !keepsOthers(was.GetTags().GetLabels(), is.GetTags().GetLabels(), c.GetLabels(), c.GetRemoveLabels())),
 		nameIf("the annotations", !keepsOthers(was.GetTags().GetAnnotations(), is.GetTags().GetAnnotations(), c.GetAnnotations(), c.GetRemoveAnnotations())))
 }
 

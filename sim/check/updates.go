@@ -142,7 +142,9 @@ func hasUpdate(before, after *blixardv1.VMSpec, op *logv1.UpdateVMOp) bool {
 		whole := slices.Contains(op.Fields, string(f.Name()))
 		part := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, string(f.Name())+".") })
 		if whole || part || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {
-			if from = op.Spec; !whole && f.Message() != nil && !f.IsList() {
+			from = op.Spec
+			hasParts := f.Message() != nil && !f.IsList() && f.Message().FullName() != "google.protobuf.Duration"
+			if hasParts && !whole {
 				continue
 			}
 		}

@@ -341,6 +341,7 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 			}
 		}
 		s.Source, s.Hypervisor = &blixardv1.VMSpec_Flake{Flake: flake}, blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
+		s.Shares = nil // a flake declares its own
 	}
 	if s.GetBoot() != nil && name == "web-15" {
 		s = d.drawContainerSpec(s)

@@ -60,6 +60,7 @@ func drawFlake(r *rand.Rand, s *blixardv1.VMSpec) {
 	if s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU; s.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
 		s.MemoryBytes -= blixardv1.MiB
 	}
+	s.Shares = nil // a flake declares its own
 	s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
 		From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", r.IntN(3))},
 		Config: &blixardv1.MicrovmConfig{

@@ -127,7 +127,7 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 	meta := &logv1.Record{Key: []byte(metaKey), Value: logv1.Encode(&logv1.Meta{ClusterId: "c", Applied: 9})}
 	const damaged, mismatch = "this is not a complete backup: ", "the header does not match the records"
 	for content, want := range map[string]string{
-		"blixard backup 4\n":                   damaged + "the file does not begin with the header of this version",
+		"blixard backup 3\n":                   damaged + "the file does not begin with the header of this version",
 		file():                                 damaged + "decode the header: the file ends here",
 		file() + "\x01\xff":                    damaged + "decode the header: proto",
 		file(header("c", 9, 3), meta) + "\x05": damaged + "decode record 2 of 3: the file ends here",

@@ -21,8 +21,11 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 	}
 	origin := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
 	uid := strings.TrimSuffix(vm.Uid+"."+origin, "."+vm.Uid) // a new VM has the uid origin
+
+	// With its dots, a name such as pg-16.2.1 would give the form that is reserved for own volumes.
+	prefix := strings.ReplaceAll(vm.Name, ".", "-")
 	for i, path := range vmspec.VolumePaths(tx.Artifact(record.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetImage().Volumes...) {
-		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, origin, i)
+		name := fmt.Sprintf("%.36s-%s-%d", prefix, origin, i)
 		if !record.AddImageVolume(vm.Spec, name, path, i) {
 			continue
 		}

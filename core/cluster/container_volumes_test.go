@@ -34,6 +34,13 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 	}
 }
 
+// A name with two dots and a number at its end is reserved for the volumes that hold a VM's own disks.
+func TestImageVolumeOfVMWithVersionInItsName(t *testing.T) {
+	s := containerScene(t, "/data")
+	vm := s.accept(createCmd("pg-16.2.1", referenceSpec("web"))).GetVm()
+	wantEqual(t, vm.Spec.Volumes[0].Volume, "pg-16-2-1-"+vm.Uid+"-0")
+}
+
 func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 	s := containerScene(t, "/data")
 	name := s.addVolume(fmt.Sprintf("app-7-%d-0", s.index+2), 5, "").Name

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -74,9 +75,16 @@ func matches(a *logv1.Attachment, w *blixardv1.Interface) bool {
 		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
 }
 
-// interfaceField returns the path of a VM's i-th interface on a network, in its effective spec.
-func interfaceField(vm *logv1.VM, i int) string {
-	return fmt.Sprintf("spec.interfaces[%d]", len(vm.Spec.NixosInterfaces())+i)
+// interfaceField returns the path of a VM's n-th interface on a network, in the spec that its user has written.
+// An interface that the cluster has added by default follows the written ones.
+func interfaceField(vm *logv1.VM, n int) string {
+	position := n
+	for i, written := range record.WrittenSpec(vm).GetInterfaces() {
+		if i <= position && !written.IsOnNetwork() {
+			position++
+		}
+	}
+	return fmt.Sprintf("spec.interfaces[%d]", position)
 }
 
 // newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the

@@ -125,7 +125,7 @@ type Settings struct {
 	// MiB of volumes and writable layers that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
 	DiskOvercommitMilli uint32 `protobuf:"varint,250,opt,name=disk_overcommit_milli,json=diskOvercommitMilli,proto3" json:"disk_overcommit_milli,omitempty"`
-	// The upper limit of VMSpec.lease_ms, in milliseconds.
+	// The upper limit of VMSpec.lease, in milliseconds.
 	MaxVmLeaseMs uint32 `protobuf:"varint,9,opt,name=max_vm_lease_ms,json=maxVmLeaseMs,proto3" json:"max_vm_lease_ms,omitempty"`
 	// Guests reach no private address outside their network, and no subnet of a host. Unset: false.
 	BlockLan *bool `protobuf:"varint,80,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`

@@ -1315,7 +1315,7 @@ type Assignment struct {
 	ArrivingBoot *BootReport `protobuf:"bytes,62,opt,name=arriving_boot,json=arrivingBoot,proto3" json:"arriving_boot,omitempty"`
 	// Pause the VM once it runs.
 	Paused bool `protobuf:"varint,20,opt,name=paused,proto3" json:"paused,omitempty"`
-	// One for each entry of spec.networks.
+	// One for each of spec.interfaces that is on a network.
 	Interfaces []*InterfaceConfig `protobuf:"bytes,80,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// The devices allocated for spec.devices.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`

@@ -2030,7 +2030,7 @@ type VM struct {
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// The hosts other than its own that have an in-sync copy of all its data, ascending.
 	CopyNodes []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
-	// The VM is stopped or has finished, and no instance can run. See package reserve.
+	// The VM is stopped or has finished, and no instance can run. See package record.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
 	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`

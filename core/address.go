@@ -11,7 +11,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A server at a new address may be a clone of a disk. A clone lacks the original's later votes and
@@ -116,7 +115,7 @@ func (s *server) beginStart(d *disk) {
 	s.starts = starts{numbers: append(numbers, s.startNumber()), contacts: map[uint64]*contact{}, confirmAt: s.now.Boot + contactTimeout}
 	s.writer.extraOps = append(s.writer.extraOps, putMessage(Meta, keyStarts, &logv1.Hello{Starts: s.starts.numbers}))
 	s.noteStarts(d.entries)
-	if s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address) && !s.state.HasOnly(s.id.ID) && !mutant.On("MovedServerDoesNotWait") {
+	if s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address) && !s.state.HasOnly(s.id.ID) {
 		s.starts.wait = WaitsForAnswer
 	}
 }
@@ -159,7 +158,7 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 func (s *server) lastStart(id uint64) uint64 {
 	number := s.state.Node(id).GetStart()
 	for _, l := range s.starts.logged {
-		if l.index > s.state.Revision() && l.op.NodeId == id && l.op.PreviousStart == number && !mutant.On("OriginalCountsUntilApplied") {
+		if l.index > s.state.Revision() && l.op.NodeId == id && l.op.PreviousStart == number {
 			number = l.op.Start
 		}
 	}
@@ -178,10 +177,10 @@ func needsStart(m *raftpb.Message) bool {
 // isForThisDisk reports whether this server may pass a message to Raft.
 func (s *server) isForThisDisk(e *logv1.Envelope, m *raftpb.Message) bool {
 	if s.starts.wait == 0 {
-		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart) || mutant.On("AnyDiskAnswers")
+		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart)
 	}
 	// Raft ignores the snapshot of a lower term. The answer to another message makes the leader leave that term.
-	return e.ToStart == s.startNumber() && (m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm() || mutant.On("AdmittedWithoutSnapshot"))
+	return e.ToStart == s.startNumber() && (m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm())
 }
 
 // activeLeader returns the leader if it responds, and otherwise 0. In Raft, a learner keeps a lost leader.
@@ -202,7 +201,7 @@ func (s *server) tickStart() {
 	if s.now.Boot >= st.waitUntil {
 		st.wait = min(st.wait, WaitsForAnswer)
 	}
-	if !st.durable && !mutant.On("StartAnnouncedBeforeWrite") || s.isStartRecorded() && s.activeLeader() != 0 {
+	if !st.durable || s.isStartRecorded() && s.activeLeader() != 0 {
 		return
 	}
 	if s.leading != nil {
@@ -287,7 +286,7 @@ func (l *leader) canReplace(id uint64) bool {
 func (l *leader) proposeStart(id uint64, h *logv1.Hello) {
 	address, numbers := h.Address, h.Starts
 	c, previous, last := l.contactOf(id), l.lastStart(id), len(numbers)-1
-	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) && !mutant.On("OldStartIsAccepted") {
+	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) {
 		return
 	}
 	c.nextProposal = l.now.Boot + hostProposalRetry

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
@@ -36,7 +35,7 @@ func (s *server) handleSync(m *logv1.Sync) {
 		}
 		if n.Host.BootId == m.BootId {
 			v.ownerSyncAt, v.routedRevision = l.now.Boot, m.RoutedRevision
-		} else if len(l.survivorsOf(n, m)) > 0 && !mutant.On("OffReleasesSurvivor") {
+		} else if len(l.survivorsOf(n, m)) > 0 {
 			v.ownerSyncAt = l.now.Boot
 		}
 		if n.Host.BootId == m.BootId || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
@@ -51,10 +50,6 @@ func (s *server) handleSync(m *logv1.Sync) {
 		}
 	}
 	if m.News {
-		return
-	}
-	if mutant.On("GrantByBelief") {
-		l.grantOrRefuse(m)
 		return
 	}
 	s.rounds.waiting.grants = append(s.rounds.waiting.grants, m)
@@ -117,7 +112,7 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 			NodeId: n.Id, Found: m.Found, Volumes: m.Volumes.GetVolumes(), Orphaned: m.Orphaned,
 		}}})
 	}
-	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) || mutant.On("RebootAtOnce") && h.BootId != m.BootId {
+	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) {
 		// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 		// valid boot.
 		known := member.HasEvent(n, member.EventRefused, m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
@@ -183,7 +178,7 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 func (l *leader) grantOrRefuse(m *logv1.Sync) {
 	n := l.state.Node(m.NodeId)
 	h := n.GetHost()
-	if h == nil || n.Lost && !mutant.On("LostIsGranted") {
+	if h == nil || n.Lost {
 		l.answerSync(m, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
 		return
 	}
@@ -204,17 +199,17 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 			g.Disposals = l.survivorsOf(n, m)
 		}
 		l.answerSync(m, g)
-	case h.BootId != m.BootId && !mutant.On("CloneGranted"):
+	case h.BootId != m.BootId:
 		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
 			"If both machines are running, one is a clone"})
 	case m.Lapsed && m.Epoch == h.Epoch:
 		l.answerSync(m, &logv1.Grant{Refusal: "the lease has expired; this host gets a new one when all its old leases have certainly expired"})
-	case v.fencingEpoch == h.Epoch && !mutant.On("GrantWhileFencing"):
+	case v.fencingEpoch == h.Epoch:
 		l.answerSync(m, &logv1.Grant{Refusal: "the host is being fenced"})
 	default:
 		v.grantedAt, v.renewMs = l.now.Boot, l.state.Settings().GetRenewMs()
 		from := deltaStart(h, m.Revision)
-		if m.Epoch != h.Epoch || mutant.On("AssignmentsRepeated") {
+		if m.Epoch != h.Epoch {
 			from = 0
 		}
 		g := &logv1.Grant{Granted: true, Epoch: h.Epoch, Sequence: h.Sequence, From: from, Term: l.term, LoggedTime: l.loggedTime()}
@@ -223,7 +218,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 			g.Preparations = l.state.Preparations(m.NodeId)
 		}
 		l.addVolumeOrders(v, g, m.VolumeRevision)
-		if g.SnapshotRevision = max(h.SnapshotRevision, 1); g.SnapshotRevision != m.SnapshotRevision || m.Epoch != h.Epoch && !mutant.On("EpochWithoutList") {
+		if g.SnapshotRevision = max(h.SnapshotRevision, 1); g.SnapshotRevision != m.SnapshotRevision || m.Epoch != h.Epoch {
 			g.Snapshots, g.Known = l.state.KeptSnapshots(m.NodeId), l.state.Meta().Known
 		}
 		v.assignmentRevision = g.To
@@ -260,7 +255,7 @@ func (l *leader) survivorsOf(n *logv1.Node, m *logv1.Sync) (list []*logv1.Dispos
 // deltaStart returns Grant.From for a host that has its assignments up to revision. Only a full list
 // shows that an assignment was withdrawn.
 func deltaStart(h *logv1.HostState, revision uint64) uint64 {
-	if revision < h.WithdrawnRevision && !mutant.On("WithdrawalIsNotSent") {
+	if revision < h.WithdrawnRevision {
 		return 0
 	}
 	return revision
@@ -312,7 +307,7 @@ func (s *server) serverList() []*logv1.Node {
 // pushAssignments sends hosts the changes of this step without waiting for their next Sync. A push
 // does not extend leases.
 func (l *leader) pushAssignments() {
-	if len(l.changedHosts) == 0 || mutant.On("ChangesNotPushed") {
+	if len(l.changedHosts) == 0 {
 		return
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.changedHosts)) {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -426,7 +425,7 @@ func (h *host) syncTarget(silent bool) uint64 {
 
 // handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
 func (h *host) handleGrant(from uint64, g *logv1.Grant) {
-	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID && !mutant.On("GrantAcrossReboot") || h.removed {
+	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID || h.removed {
 		return // a Grant from before the removal can arrive after it
 	}
 	if g.Nonce == 0 {
@@ -469,9 +468,6 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if g.Epoch > h.epoch {
 		h.enterEpoch(g.Epoch)
 	}
-	if mutant.On("LeaseFromAnswer") {
-		sent = h.now.Boot
-	}
 	if sent >= h.grantedSyncAt {
 		h.grantedSyncAt, h.grantedTime = sent, access.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
@@ -513,9 +509,6 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 // A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
 // that epoch. An expired page ends the epoch if it is needed before dropUnusedLeases has deleted it.
 func (h *host) enterEpoch(epoch uint64) {
-	if mutant.On("RestartEndsEpoch") {
-		defer func(first bool) { h.lapsed = h.lapsed || first && len(h.leaseDeadlines) > 0 }(h.epoch == 0)
-	}
 	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
 	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
 	clear(h.leaseDeadlines)
@@ -542,7 +535,7 @@ func (h *host) takeAssignments(g *logv1.Grant) {
 	switch {
 	case g.From == 0 && g.To >= h.assignmentRevision && (g.Granted || h.hasAssignments):
 		h.replaceAssignments(g.Assignments)
-	case g.From != 0 && (g.From == h.assignmentRevision || mutant.On("OldDelta")) && h.hasAssignments:
+	case g.From != 0 && g.From == h.assignmentRevision && h.hasAssignments:
 		for _, a := range g.Assignments {
 			h.ensureUnit(a.Uid).Want = a
 		}
@@ -641,9 +634,6 @@ func (h *host) extendLeases(sent int64) {
 	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity(), Unused: unused}
 	for _, ms := range slices.Sorted(maps.Keys(lengths)) {
 		d := sent + int64(ms)*milli
-		if mutant.On("LocalLease") {
-			d = sent + 15*second
-		}
 		old := h.leaseDeadlines[ms]
 		if old != 0 && old <= h.now.Boot {
 			h.lapsed = true

@@ -1,13 +1,11 @@
 package core
 
 import (
-	"math"
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // leader holds a server's additional state during one term as leader. Nothing in it is persisted, so
@@ -119,9 +117,6 @@ func (l *leader) queueCommand(cmd *logv1.Command) {
 }
 
 func (l *leader) proposeQueued() {
-	if mutant.On("MergedRequestsShareIndex") && len(l.queued) > 1 {
-		l.queued = mergeEntries(l.queued)
-	}
 	if len(l.queued) > 0 {
 		if last, _ := l.log.LastIndex(); l.proposeEntries(l.queued) {
 			l.queuedUntil = last + 1
@@ -206,9 +201,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	if v.grantEpoch != h.Epoch {
 		// A grant may have been in flight when the epoch began, so start the window now.
 		v.grantEpoch, v.grantedAt = h.Epoch, l.now.Boot
-		if !mutant.On("RebootedHostIsSuspect") {
-			v.lastSyncAt = max(v.lastSyncAt, v.anySyncAt) // the Syncs of a new boot did not count before its epoch
-		}
+		v.lastSyncAt = max(v.lastSyncAt, v.anySyncAt) // the Syncs of a new boot did not count before its epoch
 	}
 	if l.now.Boot-v.livenessProposedAt < hostProposalRetry {
 		return
@@ -216,10 +209,9 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	missed := 3 * int64(max(settings.RenewMs, v.renewMs)) * milli
 	active := h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	switch {
-	case h.Off && (mutant.On("OffThoughResponding") || l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed) && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):
+	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):
 		l.proposeFence(v, n, &logv1.FenceOp{Off: true})
-	case active && (l.hasWindowPassed(v, n, false) ||
-		mutant.On("NewLeaderFencesAtOnce") && v.lastSyncAt == l.electedAt):
+	case active && l.hasWindowPassed(v, n, false):
 		l.proposeFence(v, n, &logv1.FenceOp{})
 	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(v, n, true):
 		l.proposeFence(v, n, &logv1.FenceOp{Long: true})
@@ -232,9 +224,6 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 // checked first, because WindowOf scans all VMs of the host.
 func (l *leader) hasWindowPassed(v *hostView, n *logv1.Node, long bool) bool {
 	silent := l.now.Boot - v.grantedAt
-	if mutant.On("FenceIsLate") {
-		silent /= 2
-	}
 	return silent >= l.state.LeastWindow(long) && silent >= l.state.WindowOf(n, long)
 }
 
@@ -244,9 +233,6 @@ func (l *leader) hasWindowPassed(v *hostView, n *logv1.Node, long bool) bool {
 func (l *leader) proposeFence(v *hostView, n *logv1.Node, op *logv1.FenceOp) {
 	v.fencingEpoch, v.livenessProposedAt = n.Host.Epoch, l.now.Boot
 	op.NodeId, op.Epoch, op.Term, op.WaitedNs = n.Id, n.Host.Epoch, l.term, l.now.Boot-v.grantedAt
-	if mutant.On("NewLeaderFencesAtOnce") {
-		op.WaitedNs = math.MaxInt64
-	}
 	l.propose(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 }
 
@@ -269,7 +255,7 @@ func (l *leader) maybeSettle() {
 	first := l.settleCheckedAt == 0
 	l.settleCheckedAt = l.now.Boot
 	isUnknown := func(id uint64) bool { return l.state.Node(id) == nil || l.isHostUnaccounted(l.state.Node(id)) }
-	if slices.ContainsFunc(meta.UncontainedHosts, isUnknown) && !mutant.On("RestoreTrustsUncontained") {
+	if slices.ContainsFunc(meta.UncontainedHosts, isUnknown) {
 		waited = 0 // no lease ends a VM there
 	}
 	accounted := meta.OldOff && !slices.ContainsFunc(slices.Collect(l.state.Nodes), l.isHostUnaccounted)
@@ -283,7 +269,7 @@ func (l *leader) maybeSettle() {
 // none is placed elsewhere before the SettleOp is applied.
 func (l *leader) isHostUnaccounted(n *logv1.Node) bool {
 	h := n.Host
-	if !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || mutant.On("StraysForgotten") {
+	if !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
 		return false
 	}
 	if v := l.viewOfHost(n.Id); v.hasAliveVMs {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A cluster is upgraded node by node. Every message carries the highest level that its sender
@@ -17,7 +16,7 @@ import (
 var ErrBehind = cluster.ErrBehind
 
 func (s *server) checkLevel(state *cluster.State) error {
-	if level := state.Settings().GetLevel(); level > s.cfg.Level && !mutant.On("OldBinaryContinues") {
+	if level := state.Settings().GetLevel(); level > s.cfg.Level {
 		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d", ErrBehind, level, s.cfg.Level)
 	}
 	return nil

@@ -10,7 +10,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -113,11 +112,6 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 			n = slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middle })
 			continue
 		}
-		if mutant.On("LargeEntryCut") {
-			if _, small := w.encodeChanges(n, record.CurrentLimits().FlushBytes); !small {
-				piece = piece[1:]
-			}
-		}
 		w.flushedIndex = w.dirty[n-1].Index
 		clear(w.dirty[:n])
 		if n == len(w.dirty) && cap(w.dirty) <= 2*flushMany {
@@ -186,9 +180,6 @@ func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
 	}
 	if cut == 0 {
 		return ops
-	}
-	if mutant.On("CutBeyondDurable") {
-		cut, _ = log.LastIndex()
 	}
 	term, err := log.Term(cut)
 	if err != nil {

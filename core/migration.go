@@ -2,7 +2,6 @@ package core
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // advanceMigrations proposes the switch of live migrations that are handed over and loaded, and cancels expired ones.
@@ -41,9 +40,6 @@ func (l *leader) nextMigrationCommand(vm *logv1.VM) *logv1.Command {
 	m := vm.Migration
 	switch m.State {
 	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING:
-		if mutant.On("SwitchUnchecked") && m.Loaded {
-			return l.switchCommand(vm)
-		}
 	case logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
 		// A suspect target would probably not receive the switch.
 		if m.Loaded && !l.state.Node(m.Other.NodeId).GetHost().GetSuspect() {

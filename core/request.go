@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // clients tracks the pending mutations of this server's clients. Each is proposed or forwarded
@@ -186,7 +185,7 @@ func (c *clients) expireAndRetry(n *Node) {
 		})
 		if len(m.replies) == 0 {
 			delete(c.waiting, key)
-		} else if n.now.Boot-m.proposedAt >= proposalRetry || mutant.On("ForwardAtEachTick") {
+		} else if n.now.Boot-m.proposedAt >= proposalRetry {
 			s.submitMutation(m)
 		}
 	}

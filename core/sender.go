@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Sender is what the network has verified about the origin of a message.
@@ -33,13 +32,13 @@ func (n *Node) accepts(in Receive) bool {
 	e := in.Envelope
 	from := n.peer(e.From)
 	switch {
-	case from != nil && from.Key != in.Sender.Key && !mutant.On("SenderUnchecked"):
+	case from != nil && from.Key != in.Sender.Key:
 		return false
 	case e.GetSync() != nil && in.Raft == nil:
 		return true // a host that the state does not have learns only that it was removed
 	case e.GetHello() != nil && in.Raft == nil:
 		return from != nil && (!from.Lost || cluster.IsServer(from))
-	case cluster.IsServer(from) || mutant.On("HostSpeaksAsServer") && from != nil || mutant.On("GrantFromHost") && from != nil && e.GetGrant() != nil:
+	case cluster.IsServer(from):
 		return !from.Lost || e.GetForward() == nil && e.GetDirectory() == nil
 	}
 	return n.endorsed(e.From, in.Sender.Endorsements)
@@ -66,7 +65,7 @@ func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
 		return false
 	}
 	for _, e := range chain {
-		if e.Since <= max(n.server.state.Revision(), n.id.ID, n.id.ServerSince) && !mutant.On("RemovedServerEndorsed") {
+		if e.Since <= max(n.server.state.Revision(), n.id.ID, n.id.ServerSince) {
 			return false
 		}
 		if cluster.IsServer(n.server.state.Member(e.Signer)) ||

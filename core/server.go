@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // server is the part of a node that is a Raft voter or learner, with the log and the applied state.
@@ -71,7 +70,7 @@ func newServer(n *Node, d *disk) (*server, error) {
 	if err := s.log.Append(d.entries); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
-	if c := d.hard.GetCommit(); c < meta.Applied && !mutant.On("AppliedBeyondCommit") {
+	if c := d.hard.GetCommit(); c < meta.Applied {
 		d.hard.Commit = proto.Uint64(meta.Applied)
 	}
 	if err := s.log.SetHardState(d.hard); err != nil {
@@ -89,8 +88,7 @@ func newServer(n *Node, d *disk) (*server, error) {
 		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: uint64(s.batchBytes),
 		CheckQuorum: true, PreVote: true, ReadOnlyOption: readOnly,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
-		DisableConfChangeValidation: mutant.On("ConfChangeEarly"),
-		Logger:                      quiet{},
+		Logger: quiet{},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("core: start Raft: %w", err)
@@ -246,7 +244,7 @@ func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 	if rd.SoftState != nil {
 		leads = rd.RaftState == raft.StateLeader
 	}
-	if len(ops) > 0 && (leads || mutant.On("AnswersBeforeSync")) {
+	if len(ops) > 0 && leads {
 		rd.Messages = s.sendAppends(rd.Messages)
 	}
 	return ops, nil
@@ -262,7 +260,7 @@ func hasConfChange(entries []*raftpb.Entry) bool {
 func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message) {
 	for _, m := range messages {
 		switch t := m.GetType(); {
-		case t == raftpb.MsgApp, t == raftpb.MsgHeartbeat, mutant.On("AnswersBeforeSync"):
+		case t == raftpb.MsgApp, t == raftpb.MsgHeartbeat:
 			s.sendRaft(m)
 		default:
 			rest = append(rest, m)
@@ -315,9 +313,6 @@ func (s *server) finishReady(rd *raft.Ready) error {
 	}
 	if err := s.log.Append(rd.Entries); err != nil {
 		return fmt.Errorf("core: append: %w", err)
-	}
-	if mutant.On("ConfChangeEarly") {
-		s.reconfigureEarly(rd.Entries)
 	}
 	if !raft.IsEmptyHardState(rd.HardState) {
 		if err := s.log.SetHardState(rd.HardState); err != nil {
@@ -389,15 +384,9 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 		return
 	}
-	if mutant.On("MergedRequestsShareIndex") && s.applyMerged(e) {
-		return
-	}
 	cmd := &logv1.Command{}
 	if err := logv1.Decode(e.GetData(), cmd); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
-	}
-	if mutant.On("ChangeWithoutLevel") && s.cfg.Level > s.state.Settings().GetLevel() {
-		cmd.WallTime = 0
 	}
 	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)
 	s.clients.answerApplied(s.Node, cmd, resp)

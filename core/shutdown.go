@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // An orderly shutdown stops the guests without the cluster, and informs the cluster if it can:
@@ -66,7 +65,7 @@ func (n *Node) handleShutdown(in Shutdown) {
 // not repeated at once.
 func (n *Node) handOver() {
 	due := n.shutdown.begunAt != 0 && n.now.Boot >= n.shutdown.handoverAt
-	if due && n.Leads() != 0 && !mutant.On("NoHandover") && n.server.leading.transferLeadership() {
+	if due && n.Leads() != 0 && n.server.leading.transferLeadership() {
 		n.shutdown.handoverAt = n.now.Boot + answerTimeout
 	}
 }
@@ -100,7 +99,7 @@ func (h *host) runningVMs() (names []string) {
 func (h *host) awaitsCluster() bool {
 	responds := h.now.Boot-max(h.grantedSyncAt, h.shutdown.begunAt) < answerTimeout
 	inTime := h.shutdown.endedAt == 0 || h.now.Boot-h.shutdown.endedAt < lastReportsTimeout
-	return h.hasShutdownNews() && (responds && inTime || mutant.On("ShutdownAwaitsQuorum"))
+	return h.hasShutdownNews() && (responds && inTime)
 }
 
 // hasShutdownNews reports whether the cluster has yet to record the end or the cancellation of a
@@ -123,7 +122,7 @@ func (h *host) shutdownReport() *logv1.Shutdown {
 	if h.shutdown.begunAt == 0 {
 		return nil
 	}
-	ended := len(h.runningVMs()) == 0 || mutant.On("ShutdownCompletesEarly")
+	ended := len(h.runningVMs()) == 0
 	if ended {
 		h.shutdown.endedAt = cmp.Or(h.shutdown.endedAt, h.now.Boot)
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file changes the Raft configuration, as package member decides.
@@ -55,7 +54,7 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 	for _, to := range []member.Place{member.Learner, member.Voter} {
-		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(c.GetNodeId(), to, times.LoggedTime) && !mutant.On("StalePromotionApplied") {
+		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(c.GetNodeId(), to, times.LoggedTime) {
 			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 			return
 		}
@@ -119,7 +118,7 @@ func (l *leader) canRemoveServer(id, leaving uint64) bool {
 			answer++
 		}
 	})
-	return answer > rest/2 && !(mutant.On("ConfChangeEarly") && l.goneEarly(id))
+	return answer > rest/2
 }
 
 // caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly

@@ -2,7 +2,6 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A VM with copies leaves a disk that hangs or is full. A hung disk keeps processes in the kernel, where no signal
@@ -36,7 +35,7 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 	}
 
 	if a.killedAt != 0 {
-		a.isSettled = !u.waitsUntil(now, a.killedAt+c.KillTime()) || mutant.On("AbandonSkipsKillTime")
+		a.isSettled = !u.waitsUntil(now, a.killedAt+c.KillTime())
 		return nil
 	}
 	if u.waitsUntil(now, a.retryAt) {

@@ -5,7 +5,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -293,9 +292,6 @@ func (e *Exit) isSignalCrash() bool {
 // isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {
-	if mutant.On("InterruptedIsFault") && e.Reason == "Interrupted" {
-		return false
-	}
 	switch e.Reason {
 	case "Lapsed", "Interrupted", "HostRestarted", HostShutdown, Rebooted, CopyLost:
 		return true

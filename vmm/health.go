@@ -5,7 +5,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // health is the health check state of a live instance. The state is reset when the instance exits or
@@ -119,7 +118,7 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
 		w.bootingAt = now
 	}
-	late := now-w.probedAt > int64(h.TimeoutMs())*milli+probeSlack || mutant.On("ProbesNeverFail")
+	late := now-w.probedAt > int64(h.TimeoutMs())*milli+probeSlack
 	switch {
 	case d.Err == "":
 		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
@@ -134,6 +133,6 @@ func (u *Unit) finishProbe(now int64, d Done) {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
 		restarts := u.Want.GetSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
-		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts && !mutant.On("HealthIgnored")
+		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // In a live migration, the source sends the running guest until the handover, and the target
@@ -85,9 +84,6 @@ func (u *Unit) planHandedOver(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has stopped here, and resumes on another host")
 		return u.planRebind(now, c)
 	}
-	if !u.Want.Remove && mutant.On("HandedOverContinues") {
-		return u.blockingAction(c, Resume)
-	}
 	u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the move failed after the guest had stopped for it, so the VM is restarted")
 	return u.planKill(now, c)
 }
@@ -149,7 +145,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 			return u.planKill(now, c)
 		}
 		return u.planRebind(now, c)
-	case u.isMigrationTarget() && !(u.Seen.Incoming == Loaded && mutant.On("TargetRunsEarly")):
+	case u.isMigrationTarget():
 		u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming))
 		if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)

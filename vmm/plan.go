@@ -6,7 +6,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -269,7 +268,7 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 	}
 	if u.build.spec != u.assignedSpec() {
 		u.build.failed = failedBuilds{}
-	} else if u.build.id != 0 || u.waitsUntil(now, u.build.failed.retryAt) && !mutant.On("BuildsAtOnce") {
+	} else if u.build.id != 0 || u.waitsUntil(now, u.build.failed.retryAt) {
 		return nil
 	}
 	return u.orderBuild(c)
@@ -345,10 +344,7 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		a.StopOrder = order
 		return a
 	}
-	if mutant.On("GraceShortened") && !u.waitsUntil(now, u.stopDeadline-second/2) {
-		return u.planKill(now, c)
-	}
-	if u.waitsUntil(now, u.stopDeadline) || mutant.On("NeverKills") {
+	if u.waitsUntil(now, u.stopDeadline) {
 		return nil
 	}
 	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
@@ -477,12 +473,12 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return u.planHandOverDisks(now, c)
 	}
 	if w.Migration != nil && !w.Migration.Offline {
-		if u.isHandedOver() && !mutant.On("HandedOverStarts") {
+		if u.isHandedOver() {
 			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has ended here, and resumes on another host")
 			return nil
 		}
 		u.failMigration("the VM ended during its move")
-		if w.Migration.Send && !mutant.On("HandedOverStarts") {
+		if w.Migration.Send {
 			// The cluster may have recorded a handover that this host has no record of. Wait until the cluster
 			// ends the migration.
 			u.setStatus(logv1.Phase_PHASE_PENDING, "NotMigrated", "the VM ended during its move, and is restarted when the cluster has ended the move")
@@ -609,7 +605,7 @@ func (u *Unit) mayRestart() bool {
 // newAction returns an action that does not block later actions.
 func (u *Unit) newAction(c Context, v Verb) *Action {
 	u.removed = u.removed && v != Build && v != Start && v != Receive // these leave files even if they fail
-	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0 && !mutant.On("ShutdownIsAnExit")}
+	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0}
 }
 
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.

@@ -2,7 +2,6 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.
@@ -39,5 +38,5 @@ func (u *Unit) countStart(w *logv1.Assignment) (isFirst bool) {
 
 func (u *Unit) hasRestartsLeft() bool {
 	limit := u.Want.GetSpec().GetMaxRestarts()
-	return limit == 0 || u.restarts < limit || mutant.On("OneRestartTooMany") && u.restarts == limit
+	return limit == 0 || u.restarts < limit
 }

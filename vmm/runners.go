@@ -2,8 +2,6 @@ package vmm
 
 import (
 	"slices"
-
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Runners lists the Nix store paths of one VM on a host. The paths must not be garbage collected: a
@@ -48,7 +46,7 @@ func (r Runners) WithBooted(path string, generation uint32) Runners {
 // Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
 	for _, p := range []string{r.Booted, r.Current, r.Previous} {
-		if p != "" && !slices.Contains(all, p) && !(mutant.On("RootDropped") && p == r.Booted && p != r.Current) {
+		if p != "" && !slices.Contains(all, p) {
 			all = append(all, p)
 		}
 	}

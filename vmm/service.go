@@ -6,7 +6,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A replica of a service gets connections once it is ready, and is withdrawn before each orderly stop:
@@ -73,7 +72,7 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 		return logv1.ReplicaState_REPLICA_STATE_DOWN
 	case r.begunAt != 0 || u.stopDeadline != 0 || u.Want.Paused || u.Seen.DiskFull:
 		return logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
-	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY || unchecked && (r.listens || mutant.On("ReplicaServesAtOnce") || r.overdue && r.mayListen):
+	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY || unchecked && (r.listens || r.overdue && r.mayListen):
 		return logv1.ReplicaState_REPLICA_STATE_SERVING
 	case unchecked && r.overdue:
 		return logv1.ReplicaState_REPLICA_STATE_PORTLESS
@@ -142,7 +141,7 @@ func (u *Unit) finishInspect(now int64, d Done) {
 	if failed && u.Want.GetSpec().GetBoot().GetProgram() != nil { // this guest has an agent, which will respond later
 		return
 	}
-	r.idle = r.confirmedAt != 0 && (d.Sockets.Connections == 0 || mutant.On("ConnectionsAreCut")) && (!failed || now-r.confirmedAt >= shortWithdrawal)
+	r.idle = r.confirmedAt != 0 && d.Sockets.Connections == 0 && (!failed || now-r.confirmedAt >= shortWithdrawal)
 	if r.mayListen = len(d.Sockets.Listening) > 0 || failed && !u.isBooting(); u.isBooting() {
 		return
 	}

@@ -1,9 +1,5 @@
 package vmm
 
-import (
-	"github.com/blixard/blixard/sim/mutants/mutant"
-)
-
 // HostShutdown is the reason of a VM that is stopped because its host shuts down. Such a stop is not a
 // failure, and the VM starts again regardless of its restart policy.
 const HostShutdown = "HostShutdown"
@@ -45,9 +41,6 @@ func (u *Unit) stopsForShutdown(c Context) bool {
 // planShutdown stops the guest for a shutdown. A stop for another reason begins again, so that the
 // runner records the shutdown.
 func (u *Unit) planShutdown(now int64, c Context) *Action {
-	if mutant.On("ShutdownKills") {
-		return u.planKill(now, c)
-	}
 	if !u.shutdownOrdered && u.killedAt == 0 {
 		u.stopDeadline = 0
 	}

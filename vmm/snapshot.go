@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A Snapshot action pauses the guest, saves its memory and disks, and resumes it. The snapshot's uid
@@ -38,7 +37,7 @@ func (k *KeepList) Wants(uid string) bool {
 // restored. No user has deleted such a snapshot, but the cluster cannot use it.
 func (k *KeepList) Unknown(uid string) bool {
 	generation, index, ok := parseUID(uid)
-	return ok && generation < k.Generation && !mutant.On("SnapshotNotSetAside") && !slices.ContainsFunc(k.Known, func(h *logv1.KnownHistory) bool {
+	return ok && generation < k.Generation && !slices.ContainsFunc(k.Known, func(h *logv1.KnownHistory) bool {
 		return h.Generation == generation && index <= h.Revision
 	})
 }
@@ -117,5 +116,5 @@ func (u *Unit) mustStop() bool {
 // needsRestore reports whether the next start must restore a snapshot.
 func (u *Unit) needsRestore() bool {
 	r := u.Want.GetRestore()
-	return r != nil && (r.Index > u.restoredIndex || mutant.On("RestoredAgain"))
+	return r != nil && r.Index > u.restoredIndex
 }

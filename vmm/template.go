@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides which VMs start from a template, how a template is named, and when it is deleted.
@@ -38,9 +37,6 @@ type TemplateKey struct {
 
 // Name returns the name of the template.
 func (k TemplateKey) Name() string {
-	if mutant.On("TemplateOfAnotherMachine") {
-		k.Machine = nil
-	}
 	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", k)))
 }
 
@@ -60,7 +56,7 @@ type TemplateUse struct {
 func UnusedTemplates(all []TemplateUse, now, maxIdle int64, limit int) (names []string) {
 	newestFirst := slices.SortedStableFunc(slices.Values(all), func(a, b TemplateUse) int { return cmp.Compare(b.At, a.At) })
 	for i, u := range newestFirst {
-		if i >= limit && !mutant.On("TemplatesUnbounded") || now-u.At > maxIdle {
+		if i >= limit || now-u.At > maxIdle {
 			names = append(names, u.Name)
 		}
 	}

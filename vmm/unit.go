@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -189,9 +188,7 @@ func NewUnit(uid string) *Unit { return &Unit{UID: uid} }
 func (u *Unit) Observe(now int64, r Report) {
 	u.restoredIndex = max(u.restoredIndex, r.Restored)
 	if r.Liveness != Absent {
-		if !mutant.On("AttemptReused") {
-			u.attempt = max(u.attempt, r.Instance.Attempt)
-		}
+		u.attempt = max(u.attempt, r.Instance.Attempt)
 		u.runGeneration = max(u.runGeneration, r.RunGeneration)
 		if r.Instance.Attempt >= u.attempt {
 			u.reportDeadline, u.incarnation, u.specGeneration, u.restarts = 0, r.Instance.Index, r.SpecGeneration, r.Restarts
@@ -385,7 +382,7 @@ func (u *Unit) neverRun() bool {
 // shouldRemove reports whether the VM must be removed. With UnlessRun, the order applies only to a
 // VM that has never run here.
 func (u *Unit) shouldRemove() bool {
-	return u.Want.GetRemove() && (!u.Want.UnlessRun || u.neverRun() || mutant.On("RemovedThoughItRuns"))
+	return u.Want.GetRemove() && (!u.Want.UnlessRun || u.neverRun())
 }
 
 // Removed reports whether the VM was to be removed, and nothing of it is left.

@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Right is a kind of request that a principal may make.
@@ -69,7 +68,7 @@ func RightFor(s Records, cmd *logv1.Command) Right {
 // RightForAdmin returns the right for an operation alone. The affected VMs can only add ReachHost, which each admin has.
 func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	editing := func(specs ...*blixardv1.VMSpec) Right {
-		if slices.ContainsFunc(specs, vmspec.ReachesHost) && !mutant.On("EditorReachesHost") {
+		if slices.ContainsFunc(specs, vmspec.ReachesHost) {
 			return ReachHost
 		}
 		return Edit
@@ -95,9 +94,6 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	case *logv1.Command_CreateVm:
 		return editing(op.CreateVm.GetSpec())
 	case *logv1.Command_UpdateVm:
-		if mutant.On("OperatorUpdates") {
-			return Operate
-		}
 		return editing(op.UpdateVm.GetSpec(), specOf(op.UpdateVm.GetName()))
 	case *logv1.Command_DeleteVm:
 		return editing(specOf(op.DeleteVm.GetName()))

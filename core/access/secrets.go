@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides which VMs use a secret, and how a request changes the record of a secret.
@@ -43,7 +42,7 @@ func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
 	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
 		fallback := s.Fallback(vm)
 		for _, g := range s.History(vm.Name) {
-			if g == fallback || g.SpecGeneration >= running && !record.HasEnded(vm) && !mutant.On("RunningSpecLosesSecret") {
+			if g == fallback || g.SpecGeneration >= running && !record.HasEnded(vm) {
 				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
 			}
 		}
@@ -62,7 +61,7 @@ func (s SecretSite) Users(secret string) []string {
 
 // IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
 func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
-	return vm.GetRun() && (slices.Contains(s.UsedBy(vm), name) || mutant.On("HostGetsAllSecrets"))
+	return vm.GetRun() && slices.Contains(s.UsedBy(vm), name)
 }
 
 // CheckSpec returns an error if a spec names a secret that does not exist.
@@ -116,7 +115,7 @@ func checkSealed(name string, encrypted []byte) *logv1.Error {
 // Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
 func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	old := s.Secret(op.GetName())
-	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) && !mutant.On("ResealUndoesReplace") || checkSealed(op.Name, op.Encrypted) != nil {
+	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) || checkSealed(op.Name, op.Encrypted) != nil {
 		return nil
 	}
 	next := logv1.Clone(old)
@@ -134,7 +133,7 @@ func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error 
 	case revision != 0 && revision < old.Revision:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
 	}
-	if users := s.Users(name); len(users) > 0 && !mutant.On("UsedSecretIsDeleted") {
+	if users := s.Users(name); len(users) > 0 {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, record.DescribeNames(users), users[0])
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"strconv"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides which requests a host may make to another node, and whether a ticket for one is valid.
@@ -34,9 +33,6 @@ type LeaderTime struct {
 
 // CheckTicket returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
 func CheckTicket(t *logv1.Ticket, u Use, now LeaderTime) *logv1.Error {
-	if mutant.On("TicketOutlivesTerm") && t.Term < now.Term {
-		return nil
-	}
 	switch {
 	case u != Use{t.Holder.GetKey(), t.TargetKey, t.Purpose, t.Object}:
 		return &logv1.Error{
@@ -75,14 +71,11 @@ func (o Orders) Require(target uint64, u Use) bool {
 		isMigration := m.GetPeerNodeId() == target && MigrationObject(a.Uid, m.Id) == u.Object
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
-			if mutant.On("TicketForAnyImage") {
-				return true
-			}
 			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
 				return src.Artifact.Digest == u.Object
 			})
 		case logv1.Purpose_PURPOSE_DIRECTORY:
-			return isMigration && m.Offline && !mutant.On("NoTicketForDisks") && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+			return isMigration && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		case logv1.Purpose_PURPOSE_MIGRATION:
 			return isMigration && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
 		}

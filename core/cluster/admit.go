@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
@@ -22,7 +21,7 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 		return resp
 	}
 	for _, h := range vm.Volumes {
-		if by := s.blockingUser(h.Uid, vm, h.ReadOnly); by != "" && !mutant.On("StartSkipsVolumes") {
+		if by := s.blockingUser(h.Uid, vm, h.ReadOnly); by != "" {
 			return refuse(code, text.VolumeWritten, by, h.Volume)
 		}
 	}

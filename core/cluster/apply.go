@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Apply applies one log entry, and returns the response for its client. A retry of the request gets
@@ -15,7 +14,7 @@ import (
 // Entries must be applied once each, in log order. The state retains parts of cmd. A nil cmd, for
 // Raft's own entries, only advances the index.
 func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
-	if index <= s.meta.GetApplied() && !mutant.On("MergedRequestsShareIndex") {
+	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
 	}
 	m := logv1.Shallow(s.meta)

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
@@ -45,7 +44,7 @@ func (s *State) sourceDiskMiB(d *blixardv1.Disk) uint64 {
 func (tx *tx) addReferences(list []*blixardv1.ImageRef, sign int) {
 	for _, a := range list {
 		old := tx.Artifact(a.Digest)
-		if old == nil || mutant.On("NeedUncounted") && sign > 0 && old.References > 0 {
+		if old == nil {
 			continue
 		}
 		r := clone(old)
@@ -129,7 +128,7 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 
 func (s *State) artifactDue(loggedTime uint64) bool {
 	_, digest, ok := s.idx.UnusedArtifacts.Min()
-	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime || ok && mutant.On("CollectedEarly")
+	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
 }
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for

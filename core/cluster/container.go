@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -36,7 +35,7 @@ func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (
 	if i := old.GetSpec().GetBoot(); i.GetProgram() != nil { // a restored backup has a plain spec
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
 	}
-	if was != nil && was.Reference == c.Reference && !op.ResolveImage && !mutant.On("UpdateFollowsTag") {
+	if was != nil && was.Reference == c.Reference && !op.ResolveImage {
 		image = s.Artifact(record.ImageOf(old.Spec))
 	}
 	switch {
@@ -108,17 +107,10 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	}
 	old := tx.Artifact(op.Digest)
 	if old == nil {
-		if mutant.On("FailedPullDropsTag") {
-			for _, reference := range op.Container.References {
-				if was := tx.Image(reference); was != nil {
-					tx.removeImageName(was, reference)
-				}
-			}
-		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
 	}
 	for _, reference := range op.Container.References {
-		if was := tx.Image(reference); was != nil && was.Digest != op.Digest && !mutant.On("TagOnBothImages") {
+		if was := tx.Image(reference); was != nil && was.Digest != op.Digest {
 			tx.removeImageName(was, reference)
 		}
 	}
@@ -162,7 +154,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 		}
 		return artifactResponse(tx.removeImageName(image, name))
 	}
-	if image.References > 0 && !mutant.On("UsedImageDeleted") {
+	if image.References > 0 {
 		if users := index.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -120,9 +119,6 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 	}
 	tx.deleteRecord(key)
 	floor := max(d.Index, min(revision, tx.meta.Applied-1)+1)
-	if mutant.On("FloorIsRevision") {
-		floor = revision
-	}
 	if getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user).GetIndex() < floor {
 		tx.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A host reports the PCI devices that it offers, each with a kind. A spec requests a number of
@@ -22,7 +21,7 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
 		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
-		if !record.IsDeviceOfKind(d, kind) || taken && !mutant.On("DeviceTwice") || i > 0 && all[i-1].Address == d.Address {
+		if !record.IsDeviceOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
 		list = append(list, d)
@@ -54,7 +53,7 @@ func (s *State) allocateDevices(spec *blixardv1.VMSpec, n *logv1.Node, has []*lo
 		list = append(list, able[:min(d.Count, len(able))]...)
 	}
 	for _, d := range has {
-		if !slices.Contains(list, d) && !mutant.On("DeviceFreedEarly") {
+		if !slices.Contains(list, d) {
 			list = append(list, d)
 		}
 	}

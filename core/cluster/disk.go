@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -33,9 +32,6 @@ import (
 // recordDisks adds a record to vm for each new disk in its spec. A disk that the spec no longer
 // names keeps its record and its file.
 func (tx *tx) recordDisks(vm *logv1.VM) {
-	if mutant.On("UpdateReplacesDisks") && !record.WaitsForHost(vm) {
-		vm.Disks = nil
-	}
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
 		if record.FindDisk(vm, name) == nil {
 			d := tx.newDisk(vm, name)
@@ -230,7 +226,7 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
 // empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
-	if vm.Searching && awaitsAllHosts(vm) || s.awaitsVolumeSearch(vm) && !mutant.On("UnboundVolumeNotSearched") {
+	if vm.Searching && awaitsAllHosts(vm) || s.awaitsVolumeSearch(vm) {
 		var silent []string
 		for n := range Find[*logv1.Node](s, "", index.Searching) {
 			silent = append(silent, n.Name)
@@ -283,7 +279,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*blixardv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *blixardv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
-			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.IsDiskExpectedOn(vm, d, node) && !mutant.On("DiskMadeAgain")})
+			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.IsDiskExpectedOn(vm, d, node)})
 			if !record.DiskHasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver
 			}
@@ -307,7 +303,7 @@ func (s *State) Disposals(node uint64, found []*logv1.FoundVM) (list []*logv1.Di
 func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 	vm := s.VMByUID(f.Uid)
 	switch {
-	case vm.GetKeepDisks(), vm == nil && s.mayHaveKeptDisks(f.Uid) && !mutant.On("LostHostDeletesKeptDisks"):
+	case vm.GetKeepDisks(), vm == nil && s.mayHaveKeptDisks(f.Uid):
 		return &logv1.Disposal{}
 	case vm == nil:
 		return &logv1.Disposal{All: s.isKnownUID(f.Uid)}
@@ -335,9 +331,9 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 			disk.NodeId == node && disk.Uid != uid && !superseded,              // the VM has returned: its new disk needs the place
 			here && disk.Made && record.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case here && vm.Placement.GetNodeId() == node && vm.Placement.Leaving && !vm.Placement.UnlessRun: // no start will take the disk over
-		case needed && !mutant.On("DeletedBeforeItRan"):
+		case needed:
 			return nil
-		case disk.Uid != uid, record.IsNewer(disk.WrittenBy, f.Incarnation), mutant.On("DeletedBeforeItRan"):
+		case disk.Uid != uid, record.IsNewer(disk.WrittenBy, f.Incarnation):
 			d.Disks = append(d.Disks, uid)
 		}
 	}
@@ -348,5 +344,5 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 // record, a user deleted it. Any other VM was created after the backup that the cluster was restored
 // from.
 func (s *State) isKnownUID(uid string) bool {
-	return mutant.On("UnknownIsDeleted") || record.IsKnownIncarnation(s.meta, record.DiskOrigin(uid))
+	return record.IsKnownIncarnation(s.meta, record.DiskOrigin(uid))
 }

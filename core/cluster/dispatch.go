@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // dispatchOp checks the command, and applies its operation. A nil response is a success without a result.
@@ -40,7 +39,7 @@ func (tx *tx) checkCommand() *logv1.Response {
 	if err := tx.AllowedCommand(tx.cmd); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := cmp.Or(tx.checkSession(tx.cmd.GetSession()), tx.checkSession(tx.cmd.GetIfSession())); resp != nil && !mutant.On("EndedSessionChanges") {
+	if resp := cmp.Or(tx.checkSession(tx.cmd.GetSession()), tx.checkSession(tx.cmd.GetIfSession())); resp != nil {
 		return resp
 	}
 	if resp := tx.checkPreconditions(tx.cmd); resp != nil {

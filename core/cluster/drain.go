@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
@@ -105,7 +104,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEnded.With())
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
-		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held || mutant.On("HeldPermanently") {
+		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held {
 			continue
 		}
 		vm = copyVM(vm)
@@ -176,7 +175,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || record.HoldsData(vm) && len(vm.CopyNodes) == 0 && !mutant.On("DataEvacuated") || record.WaitsForHost(vm) {
+		if !stopped || busy || !vm.Run || record.HoldsData(vm) && len(vm.CopyNodes) == 0 || record.WaitsForHost(vm) {
 			continue
 		}
 		if r.claimHost(vm) != nil {
@@ -214,14 +213,14 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
-			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) && !mutant.On("DrainUnbounded") || len(tx.snapshotOrders(vm)) > 0 {
+			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
 				continue // try again later
 			}
 			if tx.drainLive(n, vm, r) {
 				leaving++
 				continue
 			}
-			if record.WaitsForHost(vm) && !mutant.On("DrainMovesLocal") { // such a VM can only migrate live
+			if record.WaitsForHost(vm) { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
@@ -293,7 +292,7 @@ func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.Dra
 		return logv1.DrainStep_DRAIN_STEP_MOVING
 	case p.Held && phase == logv1.Phase_PHASE_STOPPED && record.WaitsForHost(vm), record.HasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !record.WaitsForHost(vm), s.canDrainLive(n, vm), mutant.On("DrainMovesLocal"):
+	case !record.WaitsForHost(vm), s.canDrainLive(n, vm):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	case vm.Run && (stopLocal || p.Held):
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
@@ -378,9 +377,6 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	var beside []uint64
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
-	}
-	if mutant.On("DryRunStopsLocal") {
-		stopLocal = true
 	}
 	r, stopped := s.Fork().newRoom(beside...), network.StoppedReplicas{}
 	for _, n := range nodes {

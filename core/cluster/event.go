@@ -2,7 +2,6 @@ package cluster
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
@@ -45,9 +44,6 @@ func (tx *tx) dropOldestEvent() (dropped bool) {
 		return false
 	}
 	tx.meta.EventFloor = max(tx.meta.EventFloor, floor)
-	if mutant.On("EventsDroppedSilently") {
-		tx.meta.EventFloor = tx.meta.Restored
-	}
 	tx.deleteRecord(key)
 	return true
 }

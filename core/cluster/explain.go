@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Explain returns the scheduler's current verdicts for a VM, and a summary. The verdicts are on the oldest maxHosts hosts, or on all with 0.
@@ -38,9 +37,6 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 			h.Used.MemoryMiB -= p.MemoryMib
 			h.Used.DiskMiB -= p.DiskMib
-		}
-		if mutant.On("ExplainIgnoresLoad") {
-			h.Used = schedule.Resources{}
 		}
 		s.fillPortsAndDevices(h, n, vm.Uid)
 		for _, o := range schedule.Obstacles(nil, h, n) {

@@ -4,7 +4,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // applyFence ends a host's epoch, and releases the VMs that can no longer be running.
@@ -22,10 +21,10 @@ import (
 //     (lost.go). All VMs that need not stay on the host are released.
 func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if op.Term != tx.term && !mutant.On("FenceOfOldTerm") || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
+	if op.Term != tx.term || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
 	}
-	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) && !mutant.On("FenceBeforeWindow") || op.Off && !old.Host.Off {
+	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) || op.Off && !old.Host.Off {
 		return nil
 	}
 	n := clone(old)
@@ -75,7 +74,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 			if tx.isFencedFor(n, vm) {
 				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
-		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !record.WaitsForHost(vm), mutant.On("FenceReleasesLong"):
+		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !record.WaitsForHost(vm):
 			vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
 		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
@@ -105,8 +104,7 @@ func (s *State) isFencedFor(n *logv1.Node, vm *logv1.VM) bool {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
-		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED_LONG ||
-			mutant.On("ConsentSkipsWindow") && n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
+		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED_LONG
 	}
 	return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_OFF
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
@@ -22,7 +21,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	}
 	h := old.Host
 	reboot := h.BootId != op.BootId
-	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) && !(mutant.On("RebootAtOnce") && reboot) {
+	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
@@ -45,9 +44,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
 	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
-	if !(mutant.On("RebootPlacesNothing") && reboot && h.Epoch > 1) {
-		tx.retryPending()
-	}
+	tx.retryPending()
 	return nodeResponse(n)
 }
 
@@ -168,7 +165,7 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 		p := record.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
-			if !member.MayPredateRestore(p, tx.meta.Generation) || mutant.On("OtherBootEndsOldLease") {
+			if !member.MayPredateRestore(p, tx.meta.Generation) {
 				p.Lease, p.LeaseMs = 0, 0
 			}
 			tx.setTargetLease(vm, p, n)

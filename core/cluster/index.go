@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Each reindex function updates indexes for one changed record, by replacing the entries of the old
@@ -259,15 +258,12 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 
 // isUnused reports whether an artifact has no user and no name, so that it can be collected.
 func isUnused(a *logv1.ArtifactRecord) bool {
-	return a != nil && (a.UnusedSince != 0 || mutant.On("CollectedInUse")) && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
+	return a != nil && a.UnusedSince != 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
 }
 
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.
 func pendingKey(vm *logv1.VM) string {
 	priority := vm.GetSpec().GetPriority()
-	if mutant.On("PriorityIgnored") {
-		priority = 0
-	}
 	return sortKey(uint64(1<<31-int64(priority))) + sortKey(uint64(vm.CreateTime.GetSeconds())) + vm.Uid
 }
 

@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Level is the highest Settings.level that this code supports.
@@ -33,13 +32,13 @@ func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 // falls: a node that is downgraded later stops applying entries.
 func (tx *tx) raiseLevel() {
 	for n := range Find[*logv1.Node](tx.State, "", index.AtLevel(tx.meta.Settings.GetLevel())) {
-		if !isRemnant(n) && !(mutant.On("ServersRaise") && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED) {
+		if !isRemnant(n) {
 			return
 		}
 	}
 	least := ^uint32(0)
 	tx.Nodes(func(n *logv1.Node) bool {
-		if n.Level < least && !isRemnant(n) && !(mutant.On("ServersRaise") && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED) {
+		if n.Level < least && !isRemnant(n) {
 			least = n.Level
 		}
 		return least > tx.meta.Settings.GetLevel()

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A host that does not respond is in one of three situations:
@@ -61,7 +60,7 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 		return refuse(code, text.HostReturned, op.Name)
 	case tx.Earlier(old):
 		return refuse(code, text.ConfirmAllMachines, op.Name)
-	case isResponding(old) && !mutant.On("OffThoughResponding"):
+	case isResponding(old):
 		return tx.refuseResponding(old)
 	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
 		return nodeResponse(old)
@@ -109,8 +108,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 // decide whether to start it without them.
 func (tx *tx) releaseLost(n *logv1.Node) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if !tx.isFencedFor(n, vm) && !mutant.On("LostAtOnce") &&
-			!(mutant.On("LostUnderLongLease") && n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED) {
+		if !tx.isFencedFor(n, vm) {
 			continue
 		}
 		vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
@@ -121,7 +119,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		}
 		if !vm.Deleting && record.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
 			vm = clone(vm)
-			vm.Run = mutant.On("LostStartsAgain")
+			vm.Run = false
 			clearPause(vm)
 			record.LoseDisks(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)

@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -332,7 +331,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 		}
 		vm = copyVM(vm)
 		tx.abortMigration(vm, nil, text.MoveTimedOut.With())
-	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline && !mutant.On("CancelledTooLate"):
+	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
 		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
 	default:
 		vm = copyVM(vm)
@@ -408,15 +407,12 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 			tx.abortMigration(vm, n, r.Message)
 		}
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
-		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING && !mutant.On("ProgressNotRecorded") {
+		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
 			m = clone(m)
 			m.Progress, m.Message = r.Progress, text.CopyingMemory.With()
 			vm.Migration = m
 		}
 	case logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER:
-		if mutant.On("VolumeBeforeSwitch") {
-			tx.switchVolumes(vm, tx.Node(m.Other.NodeId))
-		}
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			m = clone(m)
 			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, tx.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
@@ -461,10 +457,6 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 			m.Loaded = true
 		}
 	}
-	if mutant.On("TargetFreedEarly") && m.State == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
-		tx.releaseStandby(vm, n, "the move has ended")
-		return
-	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
@@ -475,7 +467,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
 	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() &&
 		tx.copySite().HasCopiesOn(old, to.GetId())
-	if !ready && !(mutant.On("SwitchUnchecked") && record.IsMigrating(old)) || op.Term != tx.term && !mutant.On("SwitchUnchecked") {
+	if !ready || op.Term != tx.term {
 		return nil
 	}
 	active := func(n *logv1.Node, p *logv1.Placement, epoch uint64) bool {

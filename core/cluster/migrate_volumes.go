@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A volume migrates live with the VM that writes it, if no other VM holds it. The volume's record
@@ -222,7 +221,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false
 		v.OrderRevision, c.OrderRevision = tx.index, tx.index
 		v.Status.Message = text.VolumeArriving.With(from, to.Name)
-		c.Removing = mutant.On("OldCopyRemovedEarly")
+		c.Removing = false
 		tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
 	})
 }

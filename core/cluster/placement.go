@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -33,7 +32,7 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 			n.DiskMiB += d.SizeMiB()
 		}
 	}
-	if layers := bootspec.WritableLayerMiB(spec.GetBoot()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil && !mutant.On("WritableLayerCountedInFull") {
+	if layers := bootspec.WritableLayerMiB(spec.GetBoot()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil {
 		n.DiskMiB -= layers - layers*1000/uint64(s.diskOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
@@ -359,9 +358,6 @@ func (s *State) setTargetLease(vm *logv1.VM, p *logv1.Placement, node *logv1.Nod
 		p.Lease = p.TargetLease
 	}
 	p.LeaseMs = max(p.LeaseMs, p.TargetLeaseMs)
-	if mutant.On("ShorterAtOnce") {
-		p.LeaseMs = p.TargetLeaseMs
-	}
 }
 
 // tightenLease reduces the lease in p to its target, once the host reports that the VM runs under
@@ -404,9 +400,6 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
 func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	record.Release(node, vm.Placement)
-	if mutant.On("CreditTwice") && !vm.Run {
-		record.Release(node, vm.Placement)
-	}
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++

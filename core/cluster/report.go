@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
@@ -99,9 +98,6 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, FromTemplate: o.FromTemplate,
 		AssignmentRevision: o.AssignmentRevision,
 	}
-	if mutant.On("BootOfEarlierStart") && vm.Status.GetBoot().GetState() == logv1.BootState_BOOT_STATE_BOOTED {
-		st.Boot = vm.Status.Boot
-	}
 	tx.recordHealthChange(n, vm, o)
 	tx.recordDiskFull(n, vm, o)
 	tx.recordFailure(n, vm, o, st)
@@ -114,11 +110,6 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		dropOldHolds(vm) // the next start uses the newest spec
 		record.Deallocate(vm, n)
 		tx.retryPending()
-	}
-	if mutant.On("BalloonCredited") && o.MemoryMib != 0 && o.MemoryMib < vm.Placement.MemoryMib {
-		record.Release(n, vm.Placement)
-		vm.Placement.MemoryMib = o.MemoryMib
-		record.Reserve(n, vm.Placement)
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
@@ -137,12 +128,6 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		st.Phase = logv1.Phase_PHASE_DELETING
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
-	if mutant.On("ExitReleases") && o.Phase == logv1.Phase_PHASE_FAILED {
-		tx.releasePlacement(vm, n, "it has ended")
-	}
-	if mutant.On("DrainReleasesEarly") && p.Leaving && current && o.Phase == logv1.Phase_PHASE_DELETING {
-		tx.releasePlacement(vm, n, "it is leaving")
-	}
 }
 
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // VMs, nodes, volumes, networks, snapshots and images are resources. Each has a uid, a
@@ -77,7 +76,7 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
 	}
-	if r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetChangeRevision() && !mutant.On("ConflictUnseen") || mutant.On("ReportsConflict") && r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetRevision() {
+	if r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetChangeRevision() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, r.GetChangeRevision(), cmd.IfRevision)
 	}
 	if cmd.GetTags() == nil {
@@ -116,7 +115,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 		return
 	}
 	tags := r.GetTags()
-	if tx.cmd.Tags != nil && !(mutant.On("LabelsForgotten") && tx.cmd.GetUpdateVm() != nil) {
+	if tx.cmd.Tags != nil {
 		tags = record.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
 	switch old := r.(type) {

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A restore starts the cluster's next generation from a backup. All changes after the backup are
@@ -43,7 +42,7 @@ func (s *State) earlierGeneration() uint64 {
 func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.meta.Known = append(slices.Clone(tx.meta.Known), &logv1.KnownHistory{Generation: tx.meta.Generation, Revision: tx.index - RestoreGap})
 	tx.meta.Generation = tx.nextGeneration()
-	tx.meta.Restored, tx.meta.Unsettled = tx.index, !op.HostsOff && !mutant.On("RestoreStartsAtOnce")
+	tx.meta.Restored, tx.meta.Unsettled = tx.index, !op.HostsOff
 	tx.meta.OldOff, tx.meta.SettlesAbout = false, 0
 	tx.recordOldLeases()
 	tx.meta.Voters, tx.meta.Learners, tx.meta.OpenVotes = nil, nil, 0
@@ -54,7 +53,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	}
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool {
-		return t.Kind != logv1.TokenKind_TOKEN_KIND_API && !mutant.On("InvitationSurvivesRestore")
+		return t.Kind != logv1.TokenKind_TOKEN_KIND_API
 	})
 	for _, n := range slices.Collect(tx.Nodes) {
 		if n.Host == nil && n.Id != op.NodeId {
@@ -67,9 +66,6 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 			tx.putRecord(nodeKey(n.Id), n)
 			continue
 		}
-		if mutant.On("RestoreUncordons") {
-			n.Cordoned, n.Drain = false, nil
-		}
 		n.Host.SnapshotRevision = tx.index
 		n.Host.Unsearched, n.Host.Shutdown = true, nil
 		if n.Host.Epoch != 0 { // the state of its VMs is unknown
@@ -77,7 +73,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 			n.Host.Lapsed, n.Host.SilentEarlier, n.Host.WindowStart = false, false, nil
 			member.ForgetRefusal(n.Host)
 		}
-		if tx.meta.Unsettled && !mutant.On("OffSurvivesRestore") { // the machine may have been switched on since the backup
+		if tx.meta.Unsettled { // the machine may have been switched on since the backup
 			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)
 		}
 		n.Host.PrepareRevision = tx.index                     // the host's list may be newer than the backup

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // The backup from which a cluster was restored may be out of date: the newest disks of a VM
@@ -38,7 +37,7 @@ var (
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
 func startDiskSearch(vm *logv1.VM) {
 	vm.SearchIncomplete = vm.SearchIncomplete && vm.Searching // the search of an earlier restore
-	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0 && !mutant.On("BackupIsBelieved"); vm.Searching {
+	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0; vm.Searching {
 		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Missing = notFound
 			return d
@@ -236,7 +235,7 @@ func (tx *tx) endSearch() {
 		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
 		vm.Searching = false
 		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) && !(mutant.On("HandedOverDiskCounts") && !vm.SearchIncomplete) {
+			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) {
 				d.Missing = olderCopy
 			}
 			switch {
@@ -253,7 +252,7 @@ func (tx *tx) endSearch() {
 			}
 			return d
 		})
-		if mayHaveMigratedAway(vm) && !vm.Deleting && !(mutant.On("HandedOverVolumeCounts") && !vm.SearchIncomplete) {
+		if mayHaveMigratedAway(vm) && !vm.Deleting {
 			tx.setVolumesAside(vm)
 		}
 		for _, d := range record.MissingDisks(vm) {

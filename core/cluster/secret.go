@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Secret returns the secret with a name, or nil.
@@ -34,10 +33,7 @@ func (s *State) SecretSite() access.SecretSite {
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
 func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 	vm := s.VMByUID(vmUID)
-	if mutant.On("TargetGetsNoSecret") && vm.GetPlacement().GetNodeId() != node {
-		return false
-	}
-	return (RunsOn(vm, node) || mutant.On("AnyHostGetsSecret")) && s.Member(s.Node(node).GetKey()) != nil && s.SecretSite().IsFor(vm, name)
+	return RunsOn(vm, node) && s.Member(s.Node(node).GetKey()) != nil && s.SecretSite().IsFor(vm, name)
 }
 
 func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {

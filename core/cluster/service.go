@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // otherReplicas returns the other VMs of a VM's service, as Shown does.
@@ -30,7 +29,7 @@ func (tx *tx) prepareLeave(vm *logv1.VM, r *room) bool {
 		return false
 	}
 	if fits := r.claimHost(vm) != nil; !fits || relief.StandIn == nil {
-		return fits || relief.Relieved || mutant.On("DrainWithoutRoom")
+		return fits || relief.Relieved
 	}
 	if tx.cmd.GetPlace() == nil || tx.subjectVM != nil { // a uid needs an entry of its own, which the leader proposes
 		tx.retryPending()

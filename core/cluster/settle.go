@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // After a restore, a VM of the earlier generation may run on any machine, even one that is not in
@@ -61,9 +60,7 @@ func (s *State) recordOldLeases() {
 		return
 	}
 	m.OldLeaseMs = max(m.OldLeaseMs, s.baseLeaseMs(true))
-	if !mutant.On("OwnLeaseForgotten") {
-		m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
-	}
+	m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
 	var program *blixardv1.VMSpec
 	s.VMs("", func(vm *logv1.VM) bool {
 		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
@@ -83,15 +80,6 @@ func (s *State) recordOldLeases() {
 // expired, in nanoseconds. The kill time and the clock drift may have been raised after the backup,
 // so their largest values count.
 func (s *State) SettledAfter() int64 {
-	if mutant.On("SettledTooSoon") {
-		return s.LeastWindow(false)
-	}
-	if mutant.On("SettingsShortenRestore") {
-		return record.FenceWindow(s.meta.Settings, max(s.baseLeaseMs(true), s.meta.Settings.GetMaxVmLeaseMs()))
-	}
-	if mutant.On("RestoreTrustsKillTime") {
-		return record.FenceWindow(s.meta.Settings, s.meta.OldLeaseMs)
-	}
 	return record.FenceWindow(&logv1.Settings{KillMs: record.MaxKillMs, DriftPpm: record.MaxDriftPpm}, s.meta.OldLeaseMs)
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
@@ -47,9 +46,6 @@ func (s *State) IssueTicket(u access.Use, now access.LeaderTime) (*logv1.Ticket,
 
 // hostNeeds reports whether the orders of a host require a request to the target.
 func (s *State) hostNeeds(host, target uint64, u access.Use) bool {
-	if mutant.On("TicketForAnyHost") {
-		host = target
-	}
 	o := access.Orders{Preparations: s.Preparations(host)}
 	_, o.Assignments = s.Assignments(host, 0)
 	_, o.Volumes = s.VolumeOrders(host)

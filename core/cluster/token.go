@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -40,9 +39,6 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 // exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
 func (tx *tx) exposeKeys(n *logv1.Node) {
 	tx.putRecord(caKey, member.Evict(tx.Authority(), n, tx.index, tx.retention.Evictions))
-	if mutant.On("EvictionKeepsTokens") {
-		return
-	}
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 
@@ -125,9 +121,6 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 }
 
 func (tx *tx) spendToken(c *logv1.Credential) {
-	if mutant.On("InvitationNotSpent") {
-		return
-	}
 	tx.deleteRecord(tokenPrefix + c.Token)
 }
 

@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
@@ -48,7 +47,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
-	if !vmspec.SameBuild(vm.Spec, next.Spec) && !mutant.On("RunnerKept") {
+	if !vmspec.SameBuild(vm.Spec, next.Spec) {
 		next.Pins, next.Runner = tx.pinsFor(next.Spec), nil
 	}
 	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
@@ -87,9 +86,9 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
 	}
 	next := history[len(history)-1]
-	if op.SpecGeneration != 0 || mutant.On("RollbackTooFar") {
+	if op.SpecGeneration != 0 {
 		i := slices.IndexFunc(history, func(g *logv1.Generation) bool {
-			return g.SpecGeneration == op.SpecGeneration || mutant.On("RollbackTooFar")
+			return g.SpecGeneration == op.SpecGeneration
 		})
 		if i < 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GenerationNotFound, op.Name, op.SpecGeneration)
@@ -174,7 +173,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
-	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) && !mutant.On("EqualSpecIsNew") {
+	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) {
 		if !c.validateOnly && !logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
 			tx.putRecord(vmKey(old.Name), old)

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -105,9 +104,6 @@ func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
 	if u == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
 	}
-	if mutant.On("RemovedUserStays") {
-		return userResponse(u)
-	}
 	tx.deleteRecord(userPrefix + u.Name)
 	tx.revokeTokensOf(u)
 	tx.addEvent("UserRemoved", "", "", text.UserRemoved.With(u.Name))
@@ -117,7 +113,7 @@ func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
 // revokeTokensOf revokes the tokens with which a user could get lost rights back.
 func (tx *tx) revokeTokensOf(u *logv1.User) {
 	tx.revokeTokens(func(t *logv1.Token) bool {
-		return t.Creator == u.Name && !mutant.On("TokenOutlivesCreator") || u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") ||
+		return t.Creator == u.Name || u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") ||
 			t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
 	})
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // All records that a State returns are shared, and must not be modified.
@@ -185,5 +184,5 @@ func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 // PlacedAs reports whether a host has the right to run a VM as that incarnation. A deallocated VM may not run.
 func (s *State) PlacedAs(node uint64, uid string, i *logv1.Incarnation) bool {
 	vm := s.VMByUID(uid)
-	return vm.GetPlacement().GetNodeId() == node && record.SameIncarnation(vm.Placement.Incarnation, i) && (!vm.Deallocated || mutant.On("StoppedInBackupRunsOn"))
+	return vm.GetPlacement().GetNodeId() == node && record.SameIncarnation(vm.Placement.Incarnation, i) && !vm.Deallocated
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -49,9 +48,6 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
 		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
-	if mutant.On("UidByName") {
-		vm.Uid = "1-" + op.Name
-	}
 	if tx.cmd.GetRequestId() != "" && tx.cmd.GetCreateVm() == op { // recordUserChange would store the VM again
 		vm.ChangeRevision = tx.index
 	}
@@ -85,7 +81,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
 		return resp
 	}
-	if op.ValidateOnly && !mutant.On("DryRunCreates") {
+	if op.ValidateOnly {
 		return vmResponse(vm)
 	}
 	tx.storeVolumeCopies(vm, edits, append(volumes, own...))
@@ -133,9 +129,6 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	for _, m := range spec.GetVolumes() {
 		m.Disk = vmspec.DiskOf(m)
 	}
-	if mutant.On("DefaultSticks") && spec.OnHostLoss == 0 && !vmspec.KeepsData(spec) {
-		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	}
 	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
 	// (vmspec.WaitsForHost).
 	return spec
@@ -161,18 +154,9 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
-	if mutant.On("AnonymousDeletion") {
-		vm.DeletedBy = ""
-	}
-	if mutant.On("VolumeFreedByDelete") {
-		vm.Volumes = nil
-	}
-	if mutant.On("AddressFreedEarly") {
-		vm.Attachments = nil
-	}
 	tx.retryDrains()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
-	vm.KeepDisks = op.KeepDisks && !mutant.On("KeepDisksIgnored")
+	vm.KeepDisks = op.KeepDisks
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
@@ -184,7 +168,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		return vmResponse(vm)
 	}
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	if tx.isFencedFor(node, vm) || mutant.On("FreedUnreported") && vm.Status.GetSequence() == 0 {
+	if tx.isFencedFor(node, vm) {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.releasePlacement(vm, node, text.DeletedHostGone.With())
 		tx.putRecord(nodeKey(node.Id), node)
@@ -197,9 +181,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), -1)
-	if !mutant.On("HistoryIsKept") {
-		tx.setHistory(vm.Name, nil)
-	}
+	tx.setHistory(vm.Name, nil)
 	tx.notifyPrebuildHosts(vm.PreparedNodes)
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)

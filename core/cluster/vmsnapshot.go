@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -245,7 +244,7 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) 
 
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
-	if old == nil || op.Uid != "" && op.Uid != old.Uid && !mutant.On("GivenUpByName") {
+	if old == nil || op.Uid != "" && op.Uid != old.Uid {
 		return noSnapshot(op.Name)
 	}
 	if old.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {

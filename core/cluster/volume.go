@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
@@ -304,7 +303,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
 		case s.blockingUser(v.Uid, vm, m.ReadOnly) != "":
 			return refuseField(field, text.VolumeWritten, s.blockingUser(v.Uid, vm, m.ReadOnly), v.Name)
-		case first != nil && !mutant.On("VolumesOnTwoHosts") && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
+		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
 			return refuseField(field, text.Qcow2Unsupported, v.Name)
@@ -318,7 +317,7 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 	}
 	for _, h := range vm.Volumes {
 		covered := slices.ContainsFunc(list, func(n *logv1.VolumeHold) bool { return n.Uid == h.Uid && (!n.ReadOnly || h.ReadOnly) })
-		if vm.Placement != nil && !vm.Deallocated && !covered && !mutant.On("VolumeFreedEarly") {
+		if vm.Placement != nil && !vm.Deallocated && !covered {
 			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, Leaving: true})
 		}
 	}
@@ -360,7 +359,7 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *blixardv1.VMSpec, moving 
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
 			copy(local.Copies[:], s.copySite().Startable(v))
 			n.Local = append(n.Local, local)
-		case !mutant.On("PlacedAwayFromVolume"):
+		default:
 			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
 		}
 		if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
@@ -396,7 +395,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 				o = s.copyOrder(v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: vmspec.IsOwnMount(m)}
-			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); vmspec.IsOwnMount(m) && d != nil && !(mutant.On("FlakeVolumeMadeAgain") && d.Name != m.Disk) {
+			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); vmspec.IsOwnMount(m) && d != nil {
 				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.DiskHasContent(d)}
 			}
 			list = append(list, config)
@@ -408,8 +407,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
-		Remove: v.Deleting, Written: v.Written && !mutant.On("UploadNotAwaited"), Copy: v.Copy, Replication: s.replicationOrder(v, v.NodeId),
-		Made: v.Status.GetMade() && !mutant.On("LostVolumeCreated") || v.Replication.GetSearching(),
+		Remove: v.Deleting, Written: v.Written, Copy: v.Copy, Replication: s.replicationOrder(v, v.NodeId),
+		Made: v.Status.GetMade() || v.Replication.GetSearching(),
 	}
 }
 
@@ -567,9 +566,6 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
-		if mutant.On("InSyncVersionIgnored") && r.Replication.GetChange() != nil {
-			r.Replication.Change.Version, news.Revision = old.GetOrderRevision(), old.GetOrderRevision()
-		}
 		isStale := old == nil || copies.IsStaleReport(old, r, news.Revision)
 		if e := observeCopy(site, n.Id, r, news.Revision); e != nil {
 			tx.storeEdit(e)
@@ -671,7 +667,7 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range append(tx.ownHolds(vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
-		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, h.Volume)) && !mutant.On("VolumeDeletedWithVM") {
+		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, h.Volume)) {
 			continue
 		}
 		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {

@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
@@ -173,7 +172,7 @@ func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
 		successors = slices.DeleteFunc(successors, func(id uint64) bool { return !slices.Contains(own, id) })
 		wanted = min(wanted, Wanted(e.Volume))
 	}
-	if (len(successors) < wanted || slices.ContainsFunc(successors, func(id uint64) bool { return !slices.Contains(common, id) })) && !mutant.On("SmallDiskRetiresFirst") {
+	if len(successors) < wanted || slices.ContainsFunc(successors, func(id uint64) bool { return !slices.Contains(common, id) }) {
 		return common
 	}
 	return nil
@@ -208,13 +207,6 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 	for _, e := range edits {
 		v := e.Volume
 		hosts := s.Startable(v)
-		if mutant.On("OutdatedCopyPromoted") {
-			for _, c := range v.Copies {
-				if c.Mirror.GetMade() {
-					hosts = append(hosts, c.NodeId)
-				}
-			}
-		}
 		best := s.mainHost(g, edits)
 		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
 		switch {
@@ -402,7 +394,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		case s.isRetired(m) && len(inSync) > 0 && responds(s.Node(v.NodeId)) && len(ready) >= Wanted(v),
 			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
 			e.giveUpMirror(c)
-		case m.Retiring != ((len(ready) >= Wanted(v) || mutant.On("OldCopyGoesFirst")) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
+		case m.Retiring != (len(ready) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
 			m.Retiring = !m.Retiring
 			e.Reorder()
 			e.verifyBeforeRetiring(m)
@@ -419,7 +411,7 @@ func (s Site) isRetired(m *logv1.Mirror) bool {
 func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	switch {
-	case len(m.Differences) > 0 && !mutant.On("DifferingCopyDeleted"):
+	case len(m.Differences) > 0:
 		e.addEvent("CopyRemoved", c.NodeId, text.CopyKept)
 		e.forget(c.NodeId)
 	case m.Verification != nil && !responds(e.site.Node(c.NodeId)):

@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -40,7 +39,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 		stillApplies = endsVerification(change, m)
 	}
 
-	if stillApplies && !(mutant.On("StaleDropRefused") && change.Kind == proposesDrop) {
+	if stillApplies {
 		e.decide(change)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -113,7 +112,7 @@ func (e *Edit) continueSearch() {
 	switch own := foundOn(v, v.NodeId); {
 	case slices.ContainsFunc(v.Replication.Found, isAhead):
 	case newest != nil:
-		if !newest.Label.Partial && (!slices.ContainsFunc(newest.Label.Members, isMissing) || mutant.On("NewestReportedRestored")) {
+		if !newest.Label.Partial && !slices.ContainsFunc(newest.Label.Members, isMissing) {
 			e.endSearch(newest)
 		}
 	case own != nil && own.Id.Copy == v.Copy && !own.Label.Partial: // no session has ever begun
@@ -286,9 +285,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 		e.Promote(chosen)
 	}
 	for _, node := range newer {
-		if !mutant.On("RecoveryOverwrites") {
-			e.forget(node)
-		}
+		e.forget(node)
 	}
 
 	// The checkpoints so far belong to the history that the user has given up.
@@ -307,7 +304,7 @@ func IsNewerFile(v *logv1.ClusterVolume, node uint64, r *logv1.VolumeReport) boo
 	if r.Absent || r.Arriving || v.Deleting || v.Replication != nil || On(v, node).GetRemoving() && On(v, node).Copy == r.Copy {
 		return false
 	}
-	return (v.NodeId == 0 || r.Copy > v.Copy) && !mutant.On("FoundVolumeIgnored")
+	return (v.NodeId == 0 || r.Copy > v.Copy)
 }
 
 // HasRunSince reports whether a VM that writes a volume was found with an instance that is later than a file of the volume.

@@ -3,7 +3,6 @@ package copies
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -171,7 +170,7 @@ func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
 	if !m.Retiring && !m.InSync { // see markOutOfSync
 		clearVerification(m)
 	}
-	if m.Retiring && m.InSync && m.Verification == nil && !mutant.On("RetiredUnverified") {
+	if m.Retiring && m.InSync && m.Verification == nil {
 		e.startVerification(m, nil, reportOnly)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/sorted"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file finds records by their labels and by a few other terms, so that no request visits all records.
@@ -34,7 +33,7 @@ func (x *Catalog) Update(key string, old, now proto.Message) {
 	}
 	var oldBuffer, newBuffer [4]Term
 	was, is := appendState(oldBuffer[:0], old), appendState(newBuffer[:0], now)
-	if oldName != newName || !isSameConfig(old, now) && !(mutant.On("NewLabelsNotIndexed") && kind == 'v') {
+	if oldName != newName || !isSameConfig(old, now) {
 		was, is = appendConfig(was, old), appendConfig(is, now)
 	}
 	if oldName == newName && slices.Equal(was, is) {

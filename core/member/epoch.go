@@ -7,7 +7,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides when a new boot of a host may follow the previous one.
@@ -75,7 +74,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 		return ""
 	case none != "" && !p.OnlyVoter:
 		return text.OldMachineNoLease.With(why, none, confirm)
-	case (long != "" || none != "" && another) && (h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG || mutant.On("RebootNeedsConfirmation")):
+	case (long != "" || none != "" && another) && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
 		return text.OldMachineUntilLease.With(why, cmp.Or(long, none), p.LongWindowEnd, confirm)
 	}
 	return ""
@@ -87,7 +86,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 //   - The host is the only voter, and has no VM with a short lease.
 func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
 	h := p.Node.Host
-	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) || p.Refusal(boot, machine) != "" || mutant.On("RebootWaitsForFence") {
+	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) || p.Refusal(boot, machine) != "" {
 		return true
 	}
 	was := h.GetFacts().GetMachineIds()

@@ -8,7 +8,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides when the keys that all servers share are replaced: the CA's key, and the secret in secrets.key.
@@ -55,7 +54,7 @@ func EvictedListener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv
 // ReplaceKeys returns the record with new keys. The keys are refused if the record has changed since their
 // creation, because a server that was evicted meanwhile may have them.
 func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
-	if keys.Revision != old.GetRevision() && !mutant.On("KeysFromBeforeEviction") || EvictedListener(old, node) != nil {
+	if keys.Revision != old.GetRevision() || EvictedListener(old, node) != nil {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
 	}
 	a := logv1.Clone(keys)
@@ -87,7 +86,7 @@ func UsesRetiredKey(a *logv1.Authority, encrypted []byte) bool {
 
 // CheckEncrypted returns why a value must not be stored.
 func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
-	if UsesRetiredKey(a, encrypted) && !mutant.On("RetiredKeyAccepted") {
+	if UsesRetiredKey(a, encrypted) {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
 	}
 	return nil

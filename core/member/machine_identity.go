@@ -3,8 +3,6 @@ package member
 import (
 	"slices"
 	"strings"
-
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A host's disk can be copied, so a new boot may be a second machine while the first still runs.
@@ -35,7 +33,7 @@ func sameMachine(was, is []string) bool {
 			}
 		}
 		if common == 0 {
-			return mutant.On("CloneRecognised")
+			return false
 		}
 		proven = proven || kind != macKind || common == all
 	}

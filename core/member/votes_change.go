@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Place is the place of a server in the Raft configuration.
@@ -70,7 +69,7 @@ func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
-	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) && !mutant.On("DemotionIgnoresQuorum") {
+	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) {
 		return false
 	}
 	return n.Demoted || l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) })
@@ -81,9 +80,6 @@ func (g Group) mayGainVote(n *logv1.Node) bool {
 }
 
 func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
-	if mutant.On("VoterReplacedEarly") {
-		now += uint64(g.absenceLimit()) * 1e6 / 2
-	}
 	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*1e6
 	return n.Server == voter && (n.Demoted || isOverdue && g.count(standsBy) > 0) && g.without(n.Id).count(keepsVote) > 0
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // MaxAttachments limits how many attachments a VM can accumulate through updates.
@@ -71,7 +70,7 @@ func fixedPartOf(w *blixardv1.Interface) fixedPart {
 // matches reports whether the existing attachment a can be reused for the interface w.
 func matches(a *logv1.Attachment, w *blixardv1.Interface) bool {
 	return a.Network == w.GetNetwork() &&
-		(w.Address == "" && !a.FixedAddress || w.Address != "" && (w.Address == a.Address || mutant.On("OldAddressIsKept"))) &&
+		(w.Address == "" && !a.FixedAddress || w.Address != "" && w.Address == a.Address) &&
 		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
 }
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A rank orders hosts as holders of an address, worst first.
@@ -31,7 +30,7 @@ func standing(n *logv1.Node) rank {
 	switch h := n.GetHost(); {
 	case h.GetNetwork().GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT || n.Lost:
 		return unfit
-	case h.Suspect && !mutant.On("SuspectKeepsAddress") || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
+	case h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
 		return unresponsive
 	case h.Shutdown != nil:
 		return shuttingDown

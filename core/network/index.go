@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Index has the owners of addresses and published ports. The zero value is empty.
@@ -68,7 +67,7 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		for _, a := range old.GetAttachments() {
 			x.macs.Delete(a.Mac)
 			x.users.Delete(a.Network + "/" + old.Name + " " + a.Mac)
-			if a.Address != "" && !(mutant.On("AddressLeaked") && now == nil) {
+			if a.Address != "" {
 				x.release(numberOf(a.Address))
 			}
 		}
@@ -185,9 +184,6 @@ func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
 
 // lowestFree returns the lowest free address of a pool that is not in except.
 func (x *Index) lowestFree(p pool, except []uint32) (uint32, bool) {
-	if mutant.On("AddressTwice") {
-		return p.last, true
-	}
 	for a := p.first; a <= p.last; a++ {
 		if _, last, used := x.used.with(a); used {
 			a = last

@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // publishedPorts returns the ports that a VM publishes through an interface of its newest spec.
@@ -177,9 +176,9 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
 				return errState(field, text.PortsOnInternal, w.GetNetwork())
-			case isOld && (!isStart || mutant.On("StartSkipsPorts")) && old.Spec.Service == vm.Spec.Service:
+			case isOld && !isStart && old.Spec.Service == vm.Spec.Service:
 				continue
-			case !isOld && p.HostPort < rules.Lowest && !mutant.On("EditorPublishesLowPort"):
+			case !isOld && p.HostPort < rules.Lowest:
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
 			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
@@ -210,7 +209,7 @@ func forwardOf(r *logv1.PortRange) *blixardv1.PortForward {
 func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.Error {
 	for n := range r.ReachingHosts {
 		for _, allowed := range n.Spec.HostPorts {
-			if vmspec.ForwardsOverlap(forwardOf(allowed), p) && !mutant.On("AllowedPortPublished") {
+			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
 				return errState(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
 			}
 		}
@@ -221,7 +220,7 @@ func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.E
 // CheckHostPorts returns an error if a VM has published one of the valid ports that a network is to connect to.
 func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 	for _, r := range ranges {
-		if o, taken := x.findOverlap(forwardOf(r), nil); taken && !mutant.On("PublishedPortAllowed") {
+		if o, taken := x.findOverlap(forwardOf(r), nil); taken {
 			return errPublished("", forwardOf(r), o)
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A service has no record. Each replica stores the service's addresses in its attachments, so they are released with the
@@ -77,7 +76,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		}
 		n := networks(a.Network)
 		s, found := x.services.Get(service + " " + a.Network)
-		if !found || mutant.On("ServiceAddressChanges") {
+		if !found {
 			s.number, found = x.freeForService(poolOf(n.Spec), service, own)
 		}
 		if !found {

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // ReplicaPlaces returns where replicas run, or will run after their moves.
@@ -43,7 +42,7 @@ func ReliefFor(vm *logv1.VM, others []*logv1.VM) Relief {
 	if st := vm.GetStatus(); replicaStateOf(vm) == starting && st.GetReason() == "HostReturned" && st.Replica >= portless {
 		return Relief{Await: vm.Name} // the guest may still serve under a long lease, as the next report shows
 	}
-	if replicaStateOf(vm) < portless || mutant.On("DrainStopsLastReplica") {
+	if replicaStateOf(vm) < portless {
 		return Relief{}
 	}
 	standsIn := func(r *logv1.VM) bool { return r.StandInFor == vm.Name && !r.Deleting }

@@ -6,7 +6,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // PageRows is the usual limit of a page: about 150 kB, which delays no lease.
@@ -70,9 +69,7 @@ func (s TableSource) addRow(t *logv1.NetworkTable, record proto.Message) {
 func addRemoval(t *logv1.NetworkTable, r *logv1.Removed) {
 	switch r.Kind {
 	case logv1.Kind_KIND_VM:
-		if !mutant.On("EndpointIsKept") {
-			t.RemovedEndpoints = append(t.RemovedEndpoints, r.Uid)
-		}
+		t.RemovedEndpoints = append(t.RemovedEndpoints, r.Uid)
 	case logv1.Kind_KIND_NODE:
 		t.RemovedPeers = append(t.RemovedPeers, r.NodeId)
 	case logv1.Kind_KIND_NETWORK:

@@ -7,7 +7,6 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // RowRevision returns the revision at which the row of a record last changed, or 0 if the record has no row.
@@ -101,7 +100,7 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	report := n.Host.GetNetwork()
 	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address}
-	if n.Lost && !mutant.On("LostHostStaysPeer") {
+	if n.Lost {
 		return p
 	}
 	p.Addresses, p.Suspect = machineAddresses(n), isSuspect(n)

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -37,7 +36,7 @@ func HostOf(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect() && !h.Lapsed, h.GetShutdown() != nil
 	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil || h.Lapsed
 	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
-	if d := f.GetDiskShortage(); d != nil && !mutant.On("FullHostTaken") {
+	if d := f.GetDiskShortage(); d != nil {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
 	host.Hung = f.GetDiskHangs()

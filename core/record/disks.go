@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -38,9 +37,6 @@ func AwaitUnreportedDisks(vm, old *logv1.VM) {
 // HoldsData reports whether a VM may have written data to its host, under its current spec or an
 // earlier one.
 func HoldsData(vm *logv1.VM) bool {
-	if mutant.On("OnlyImagesKeepData") {
-		return len(vm.Spec.GetBoot().GetDisks()) > 0
-	}
 	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, DiskHasContent)
 }
 
@@ -49,9 +45,6 @@ func HoldsData(vm *logv1.VM) bool {
 func WaitsForHost(vm *logv1.VM) bool {
 	if how := vm.Spec.GetOnHostLoss(); how != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return how == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	}
-	if mutant.On("WritableLayerDoesNotWait") && vm.Spec.GetBoot().GetProgram() != nil && len(vm.Volumes) == 0 {
-		return false
 	}
 	return HoldsData(vm) && len(vm.CopyNodes) == 0
 }
@@ -116,7 +109,7 @@ func ReportChangesDisk(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool
 // that replaces another. The files of a VM also exist after a start that has failed.
 func IsFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
 	ran := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED || o.Finished && !o.NeverRun
-	return d.Replaces != "" && !d.Started && (ran || mutant.On("FailedStartDeletesDisk"))
+	return d.Replaces != "" && !d.Started && ran
 }
 
 // MissingDisks returns the disks that a VM needs for its next start and that are missing.
@@ -170,11 +163,9 @@ func ContinuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
 func DisposalOf(vm *logv1.VM, node uint64) *logv1.Disposal {
 	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: PlacementOn(vm, node).Incarnation}
 	switch {
-	case vm.Deleting && !mutant.On("DeleteKeepsDisks"):
+	case vm.Deleting:
 		d.All = !vm.KeepDisks
 	case !IsStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
-		d.All = true
-	case !IsStandbyOn(vm, node) && mutant.On("OrphanedDisksAreDeleted"):
 		d.All = true
 	case !IsStandbyOn(vm, node): // the VM leaves, and its disks are orphaned
 	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:

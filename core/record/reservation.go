@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -92,7 +91,7 @@ func SparseMiB(sizeMiB uint64, overcommitMilli uint32) uint64 {
 // BlocksVolume reports whether the VM other keeps vm from having a volume that other holds. A volume has one writer or several
 // readers among the VMs that are not deallocated. A volume in a live migration would leave a deallocated VM behind.
 func BlocksVolume(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
-	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating) && !mutant.On("VolumeSharedForWriting")
+	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating)
 }
 
 // Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file has the defaults and the ranges of a cluster's settings, and the waiting time that follows from them.
@@ -107,14 +106,6 @@ func msText(ms uint32) string { return text.Millis(ms).String() }
 //	(L/(1-r) + K)(1+r)
 func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 	r, k := float64(s.GetDriftPpm())/1e6, float64(s.GetKillMs())
-	switch {
-	case mutant.On("DriftForgotten"):
-		r = 0
-	case mutant.On("KillTimeForgotten"):
-		k = 0
-	case mutant.On("RaisedKillTimeIgnored"):
-		k = 5000
-	}
 	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)
 }
 

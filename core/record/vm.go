@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -79,7 +78,7 @@ func IsStandbyOn(vm *logv1.VM, node uint64) bool {
 
 // EnforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
 func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) && !mutant.On("FenceTrustsUncontained") { // the guest of a standby never runs
+	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !IsStandbyOn(vm, node.Id) { // the guest of a standby never runs
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return PlacementOn(vm, node.Id).Lease

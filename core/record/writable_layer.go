@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -66,7 +65,7 @@ func (c ImageChange) Update(next *blixardv1.VMSpec) {
 		p.Image, p.WritableLayer, p.KeptWritableLayers = was.Image, was.WritableLayer, was.KeptWritableLayers
 	default:
 		p.WritableLayer, p.KeptWritableLayers = c.newNumber(), c.kept()
-		if works(c.Old) || mutant.On("FailedUpdateDropsWritableLayer") { // its predecessor stays, because this update has not succeeded yet
+		if works(c.Old) { // its predecessor stays, because this update has not succeeded yet
 			p.KeptWritableLayers = p.KeptWritableLayers[:min(2, len(p.KeptWritableLayers))]
 		}
 	}
@@ -83,7 +82,7 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	if p.KeptWritableLayers = was.KeptWritableLayers; p.WritableLayer == was.WritableLayer {
 		return g
 	}
-	if !slices.Contains(was.KeptWritableLayers, p.WritableLayer) || mutant.On("RollbackGetsNewWritableLayer") {
+	if !slices.Contains(was.KeptWritableLayers, p.WritableLayer) {
 		p.WritableLayer = c.newNumber()
 	}
 	p.KeptWritableLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == p.WritableLayer })
@@ -95,9 +94,6 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 func (c ImageChange) KeepVolumes(next *blixardv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *blixardv1.VolumeMount) {
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
 	for _, m := range ImageMounts(c.Old) {
-		if mutant.On("UpdateDropsImageVolumes") {
-			break
-		}
 		isNamed := slices.ContainsFunc(next.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
 		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, m.MountPoint)
 		if !isNamed && !slices.Contains(detach, m.MountPoint) && !(isWanted && vmspec.AddImageMount(next, m)) {

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Fate is what the loss of nodes means for a VM. The values are those of LossOutcome in the public API.
@@ -231,7 +230,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		if out.Fate = Stopped; record.StaysWithData(was) {
 			out.Reason = l.whyNoData(was)
 		}
-	case p != nil && (!l.isLost[p.NodeId] || mutant.On("ForecastRestartsAll")):
+	case p != nil && !l.isLost[p.NodeId]:
 		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
 		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return record.FindDisk(is, d.Name).GetReplaces() == d.Uid }) {
 			out.Fate = RestartsEmpty

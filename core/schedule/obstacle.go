@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -220,7 +219,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
 	for _, f := range need.Directories {
-		if !bootspec.Within(f, h.Directories) && !mutant.On("AllowedPathsIgnored") {
+		if !bootspec.Within(f, h.Directories) {
 			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Directories, ", ")})
 		}
 	}
@@ -304,7 +303,7 @@ func appendNetworkObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	case h.Networking == NetworkingRootless && need.Limits:
 		to = append(to, Obstacle{Kind: Rootless, Want: text.ABandwidthLimit.With()})
 	}
-	if len(h.CutOff) > 0 && !mutant.On("NetworkIsSeparated") {
+	if len(h.CutOff) > 0 {
 		to = append(to, Obstacle{Kind: CutOff, Want: h.CutOff[0]})
 	}
 	return to

@@ -5,8 +5,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Resources is an amount of CPU, memory and disk space.
@@ -239,9 +237,7 @@ func usedShare(used, capacity uint64) uint32 {
 // Key returns the host's sort key for Choose: load, instances and id.
 func (h *Host) Key() string {
 	var b [16]byte
-	if !mutant.On("LoadIsIgnored") {
-		binary.BigEndian.PutUint32(b[:], h.Load())
-	}
+	binary.BigEndian.PutUint32(b[:], h.Load())
 	binary.BigEndian.PutUint32(b[4:], h.Instances)
 	binary.BigEndian.PutUint64(b[8:], h.ID)
 	return string(b[:])

@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -82,7 +81,7 @@ func followsSource(spec *blixardv1.VMSpec, d *blixardv1.Disk) bool {
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	had := g
 	for _, d := range vm.Spec.GetBoot().GetDisks() {
-		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetBoot().GetDisks(), func(o *blixardv1.Disk) bool { return o.Name == d.Name }) || mutant.On("RollbackHidesDisk") {
+		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetBoot().GetDisks(), func(o *blixardv1.Disk) bool { return o.Name == d.Name }) {
 			continue
 		}
 		if g == had {
@@ -100,7 +99,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetBoot().GetDisks() {
 		for _, d := range old.GetBoot().GetDisks() {
-			if n.Name == d.Name && n.SizeMiB() < d.SizeMiB() && !followsSource(old, d) && !mutant.On("DiskShrinks") {
+			if n.Name == d.Name && n.SizeMiB() < d.SizeMiB() && !followsSource(old, d) {
 				return invalidField(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskShrinks, d.Name, d.SizeMiB(), n.SizeMiB())
 			}
 		}

@@ -1,7 +1,5 @@
 package shim
 
-import "github.com/blixard/blixard/sim/mutants/mutant"
-
 // This file has the phase Running: extensions of the page, requests of daemons, and the end of the
 // program.
 
@@ -75,7 +73,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 	c := m.Change
 	switch {
 	case c != nil && c.Rebind && !c.Armed && in.Path == c.Path:
-		if why := m.badPage(in); why != "" && !mutant.On("RebindToAnyPage") {
+		if why := m.badPage(in); why != "" {
 			return m.finishChange(now, ErrorPage+": "+why)
 		}
 		if now >= in.Page.Deadline {

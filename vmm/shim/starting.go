@@ -1,7 +1,5 @@
 package shim
 
-import "github.com/blixard/blixard/sim/mutants/mutant"
-
 // This file has the phases before Running: lock, load, read, arm, check, fork. A failure in any of
 // them ends the shim.
 
@@ -44,10 +42,6 @@ func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
 	}
 	if now >= in.Page.Deadline {
 		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the page's deadline has passed")
-	}
-	if mutant.On("CheckBeforeArm") {
-		m.Phase = Forking
-		return []Output{{Kind: Fork}}
 	}
 	m.Change = &Change{Deadline: in.Page.Deadline}
 	m.Phase = Arming

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A verb is the kind of a task. Each sends at most one request, or repeats one until its wait ends.
@@ -138,9 +137,6 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 	// Replicas that are down come first, so that the last one that works is the last to stop.
 	restarts := filter(g.VMs, func(c *Change) bool { return c.Restart })
 	restarts = slices.Concat(filter(restarts, func(c *Change) bool { return c.Down }), filter(restarts, func(c *Change) bool { return !c.Down }))
-	if mutant.On("AllReplicasAtOnce") {
-		g.Update.Parallelism = MaxReplicas
-	}
 	var previous []*Change
 	for batch := range slices.Chunk(restarts, int(max(g.Update.Parallelism, 1))) {
 		if slices.ContainsFunc(batch, func(c *Change) bool { return !c.Down }) { // the others may wait for this repair

@@ -10,7 +10,6 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -168,7 +167,7 @@ func (p *Plan) planServices() error {
 			return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
 		}
 		for _, c := range g.VMs {
-			c.Delete = c.record.Replica > count && !mutant.On("SurplusReplicaStays")
+			c.Delete = c.record.Replica > count
 		}
 		for i := range count {
 			if _, err := p.planReplica(g, i+1); err != nil {

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // outputBytes is how much of the log of a failed VM a rollout reads.
@@ -42,7 +41,7 @@ func (r *Rollout) fail(t task, err *Error) {
 			err.Next += fmt.Sprintf("; --skip %s deploys the others", t.group.Name)
 		}
 	}
-	if !r.committed && !r.plan.Options.Rollback && !mutant.On("FailureIsNotUndone") {
+	if !r.committed && !r.plan.Options.Rollback {
 		changed := filter(r.plan.Submissions(), func(c *Change) bool { return r.vms[c].submitted || c.Pending })
 		slices.Reverse(changed)
 		// The failed VM serves no client, so it returns before any other stops. Added replicas serve until the end.
@@ -98,7 +97,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	case c.isAddedReplica() && !writesData(c.Spec):
 		s.add(one, remove, awaitGone)
 	case from == nil || from.Generation == v.seen.Generation:
-	case r.mayHaveWritten(c) && !mutant.On("DataAreRolledBack"):
+	case r.mayHaveWritten(c):
 		r.report(c, "was not rolled back, because the new version may have changed its data.")
 		r.offerRollback(c, from)
 	default:

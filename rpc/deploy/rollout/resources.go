@@ -12,7 +12,6 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -235,7 +234,7 @@ func (p *Plan) planCleanup() {
 		switch {
 		case !p.owns(v.Annotations) || isUsed || slices.Contains(p.volumes, v.Name) || declared(p.Project.Volumes, v.Name).External:
 		case v.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
-		case p.Options.DeleteData || mutant.On("DownDeletesVolumes"):
+		case p.Options.DeleteData:
 			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: v.Name, Uid: v.Uid})
 			p.Warnings = append(p.Warnings, "The volume "+v.Name+" is deleted, with its data.")
 		default:

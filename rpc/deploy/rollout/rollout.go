@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // VolumeDeletionMs limits the wait for all deleted volumes. A host that is down deletes its files only when it returns.
@@ -274,7 +273,7 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		v.upMs = nil
 		return false, nil
 	}
-	if v.upMs == nil || v.upStart != st.StartCount || mutant.On("MonitorNeverEnds") {
+	if v.upMs == nil || v.upStart != st.StartCount {
 		v.upMs, v.upStart = &res.NowMs, st.StartCount
 	}
 	if t.verb == awaitUp || v.isDone || !t.isInRelease() && !t.Down {

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // This file decides when a host answers at the floating addresses that the cluster has assigned to it.
@@ -116,8 +115,6 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []HolderActio
 		c.held = c.verified && slices.Contains(configured, c.address)
 		switch {
 		case !c.verified:
-		case c.held && !h.hasLease(now) && mutant.On("AddressEndsWithLease"):
-			actions = append(actions, c.release()...)
 		case c.held:
 			actions = append(actions, c.keep(h.hasLease(now))...)
 		case h.hasLease(now) || c.unanswered >= h.patience():
@@ -139,7 +136,7 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []HolderActio
 	if c == nil {
 		return nil
 	}
-	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) || mutant.On("HolderNeverYields") {
+	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) {
 		return nil
 	}
 	return c.release()

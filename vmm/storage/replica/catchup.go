@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // feed sends a connected mirror what is due: the data that it lacks, the next part of its scrub, and flushes.
@@ -70,7 +69,7 @@ func (w *Writer) sendCatchUp(l *link, m Message) {
 
 // overwriteKind returns Replace if the mirror's version of a range may be the good one, and otherwise Write.
 func (l *link) overwriteKind(r run) Kind {
-	if l.isInDoubt && !mutant.On("DoubtNotSaved") || l.isDisputed(r.offset, r.length) {
+	if l.isInDoubt || l.isDisputed(r.offset, r.length) {
 		return Replace
 	}
 	return Write
@@ -132,10 +131,6 @@ func (w *Writer) read(offset, length uint64, onUnreadable func(offset, length ui
 		if data, err := w.file.Read(at, n); err == nil {
 			runs = append(runs, run{at, n, data})
 		} else {
-			if mutant.On("BadBlockEndsSession") {
-				w.Fail(err)
-				return nil
-			}
 			onUnreadable(at, n)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // A checkpoint passes these steps, and no write of the guest waits for any of them:
@@ -158,9 +157,6 @@ func (w *Writer) storeLastLabel() error {
 	last, log := w.label.Checkpoint, w.label.Log
 	if w.allCopiesHave(last) {
 		log = &logv1.ActivityLog{Since: last}
-	}
-	if mutant.On("LogClearedEarly") {
-		log = &logv1.ActivityLog{Since: log.GetSince()}
 	}
 	return w.storeProgress(last, log)
 }

@@ -2,7 +2,6 @@ package replica
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Unconnected returns the mirrors that the caller should connect to.
@@ -61,7 +60,7 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 		l.drop()
 		return false
 	}
-	if w.isNewer(l, has) && !mutant.On("RollbackUnnoticed") && !mutant.On("NewerMirrorIgnored") {
+	if w.isNewer(l, has) {
 		l.newer = has.Confirmed
 		return false
 	}
@@ -70,9 +69,7 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 	l.unknown.clear()
 	if areLogsComplete {
 		l.unknown.addLogged(w.label.Log)
-		if !mutant.On("MirrorsLogIgnored") {
-			l.unknown.addLogged(has.Log)
-		}
+		l.unknown.addLogged(has.Log)
 	} else {
 		l.unknown.add(0, w.config.Size)
 	}
@@ -87,9 +84,6 @@ func (w *Writer) adopt(l *link, has *logv1.CopyLabel) bool {
 		return false
 	}
 
-	if mutant.On("WholeDiskReconciled") {
-		l.unknown.add(0, w.config.Size)
-	}
 	l.adopted = true
 	l.mark = 0
 	if w.isOfSession(has) {

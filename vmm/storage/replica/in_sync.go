@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 const (
@@ -97,7 +96,7 @@ func (w *Writer) changeInSyncCopies() {
 	}
 
 	next := w.nextProposal()
-	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD && !mutant.On("MembersStoredLate") {
+	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD {
 		w.storeMembers() // a restored cluster must wait for each copy that could have been promoted
 	}
 	w.propose(next)
@@ -123,7 +122,7 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 		switch {
 		case l.newer != nil:
 			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
-		case isJoining && (l.whole >= l.joinAt || mutant.On("AddBeforeFlush")):
+		case isJoining && l.whole >= l.joinAt:
 			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Id: l.peer.Id}
 		case w.isScrubDone(l):
 			return l.scrub.result(l.peer.Id)

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // MaxCopies is the most members of a label.
@@ -45,9 +44,9 @@ func later(a, b *logv1.Checkpoint) *logv1.Checkpoint {
 // The label must have been read after the order was received, and the size of the file after the label. The order may be nil.
 func Fault(label *logv1.CopyLabel, order *logv1.ReplicationOrder, sizeBytes uint64) (logv1.FileFault, error) {
 	switch {
-	case sizeBytes < label.GetSizeBytes() && !mutant.On("ShrunkFileBelieved"):
+	case sizeBytes < label.GetSizeBytes():
 		return logv1.FileFault_FILE_FAULT_SHRUNK, ErrShrunk
-	case isBefore(label.GetCheckpoint(), order.GetConfirmed()) && !mutant.On("RollbackUnnoticed"):
+	case isBefore(label.GetCheckpoint(), order.GetConfirmed()):
 		return logv1.FileFault_FILE_FAULT_OUTDATED, ErrOutdated
 	}
 	return logv1.FileFault_FILE_FAULT_UNSPECIFIED, nil

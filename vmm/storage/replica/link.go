@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // link is what a writer records about one mirror.
@@ -233,15 +232,11 @@ func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
 
 	switch s.kind {
 	case Write, Replace, Repair:
-		if !mutant.On("CachedWriteTrusted") {
-			l.unmarked = append(l.unmarked, s)
-		}
+		l.unmarked = append(l.unmarked, s)
 	case Check:
 		l.checks--
 		l.dirty.addMask(s.offset, ack.Differing|ack.Unreadable)
-		if !mutant.On("CachedCheckTrusted") {
-			l.unmarked = append(l.unmarked, s)
-		}
+		l.unmarked = append(l.unmarked, s)
 	case Verify:
 		s.scrub.noteAnswer(s.offset, ack)
 	case Fetch:

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // CompareEpochs orders two epochs. Nil is before all others.
@@ -15,7 +14,7 @@ func CompareEpochs(a, b *logv1.Incarnation) int {
 
 // SameCopy reports whether two ids name the same file.
 func SameCopy(a, b *logv1.CopyID) bool {
-	return a.GetNodeId() == b.GetNodeId() && (a.GetCopy() == b.GetCopy() || mutant.On("AddByHost"))
+	return a.GetNodeId() == b.GetNodeId() && a.GetCopy() == b.GetCopy()
 }
 
 // NeedsSession reports whether a host's order has a mirror that must catch up, be dropped, be verified, or show
@@ -32,8 +31,5 @@ func NeedsSession(o *logv1.ReplicationOrder) bool {
 // MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in sync, and
 // no session with that order proposes to add one. The result of MarkChanged must be stored first.
 func MayReplace(o *logv1.ReplicationOrder) bool {
-	if mutant.On("RestoreBesideMirror") {
-		return o.GetWriter()
-	}
 	return o.GetWriter() && !slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring })
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // ErrFenced means that a newer session or stream has replaced the caller's.
@@ -112,7 +111,7 @@ func (r *Receiver) grow(size uint64) error {
 // Handle applies the next message of the stream, which is untrusted.
 func (s *Stream) Handle(m Message) (Ack, error) {
 	r := s.receiver
-	if r.stream != s && !mutant.On("OldStreamKept") {
+	if r.stream != s {
 		return Ack{}, ErrFenced
 	}
 	ack, err := s.apply(m)
@@ -170,7 +169,7 @@ func (s *Stream) write(m Message) error {
 		return ErrProtocol
 	}
 
-	if m.Kind != Write && !(mutant.On("MirrorRepairNotSaved") && m.Kind == Repair) {
+	if m.Kind != Write {
 		if m.Length > maxRun*r.config.Chunk {
 			return ErrProtocol
 		}
@@ -184,7 +183,7 @@ func (s *Stream) write(m Message) error {
 		}
 		s.isCatchingUp = false
 	}
-	if m.Kind != Repair && !(mutant.On("DiscardNotLogged") && m.Data == nil) {
+	if m.Kind != Repair {
 		if err := r.logRange(m.Offset, m.Length, r.config.Region); err != nil {
 			return err
 		}

@@ -2,7 +2,6 @@ package replica
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // scrub carries out a Verification. Its hashes travel in the stream of the writes, so both copies are compared at the
@@ -154,9 +153,6 @@ func (s *scrub) noteAnswer(offset uint64, ack Ack) {
 	case logv1.Resolution_RESOLUTION_KEEP_MIRROR:
 		s.toFetch.addMask(offset, differing)
 	default:
-		if mutant.On("ScrubDropsResult") {
-			differing &= 1
-		}
 		s.differing.addMask(offset, differing)
 	}
 }
@@ -202,9 +198,6 @@ func (w *Writer) replaceLocally(offset uint64, data []byte) error {
 	length := uint64(len(data))
 	if err := checkSize(w.file, w.label); err != nil {
 		return err
-	}
-	if mutant.On("WriterRepairNotSaved") {
-		return w.file.Write(offset, length, data)
 	}
 	if err := saveLoser(w.file, offset, length, data, w.config.Block); err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/mutants/mutant"
 )
 
 // Effects are the outputs of a Writer. No method may call the Writer.
@@ -131,10 +130,6 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 		w.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
-		if mutant.On("NoSyncAtStart") {
-			w.Synced(w.number)
-			return
-		}
 		w.effects.Sync(w.number)
 	case w.phase > syncing:
 		w.updateLinks()
@@ -207,14 +202,6 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 		return err
 	}
 	isNewRegion := !isLogged(w.label.Log, offset, length)
-	if mutant.On("DiscardNotLogged") && data == nil {
-		w.checkpoints.isNeeded = true
-		err := w.file.Write(offset, length, nil)
-		for _, l := range w.links {
-			l.dirty.add(offset, length)
-		}
-		return err
-	}
 	if err := w.logRange(offset, length, w.config.Region); err != nil {
 		return err
 	}
@@ -348,7 +335,7 @@ func (w *Writer) step() {
 	}
 
 	w.changeInSyncCopies()
-	if w.phase == reconciling && (w.mayOpen() || mutant.On("OpenAtOnce")) {
+	if w.phase == reconciling && w.mayOpen() {
 		w.enter(open)
 		w.hasOpened = true
 		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
@@ -381,7 +368,7 @@ func (w *Writer) isDurable(number uint64) bool { return w.synced >= number && w.
 // isMirrored is isDurable without the local file.
 func (w *Writer) isMirrored(number uint64) bool {
 	return !slices.ContainsFunc(w.links, func(l *link) bool {
-		return l.counted && l.whole < number && !(mutant.On("AnswerBeforeDrop") && l.dropping) && !(mutant.On("OpenAddForgotten") && !l.peer.InSync)
+		return l.counted && l.whole < number
 	})
 }
 

@@ -115,7 +115,7 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 }
 
 // migrationCheckers are the checkers that a soak of migrations must exercise.
-var migrationCheckers = []string{"migrations", "copies", "placed", "capacity", "states", "witness", "volumes", "addresses"}
+var migrationCheckers = []string{"migrations", "instances", "placed", "capacity", "states", "witness", "volumes", "addresses"}
 
 func (t *soakTotals) percentOfRuns(runs int) string {
 	return fmt.Sprintf("%.1f%%", 100*float64(runs)/float64(max(t.runs, 1)))

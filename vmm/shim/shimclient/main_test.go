@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 		if _, err := net.Listen("unix", os.Getenv("BLIXARD_TEST_LISTEN")); err != nil {
 			panic(err)
 		}
-		select {}
+		sleepUntilKilled()
 	}
 	tmp, err := os.MkdirTemp("", "shims")
 	if err != nil {
@@ -71,7 +71,7 @@ func daemonMain() {
 		os.Exit(1)
 	}
 	fmt.Println("running")
-	select {}
+	sleepUntilKilled()
 }
 
 // host is one test's host: a run directory on tmpfs, and a way to start VMs.
@@ -224,4 +224,11 @@ func running(mark string) int {
 		}
 	}
 	return n
+}
+
+// sleepUntilKilled never returns. Without cgo, the runtime would report an empty select as a deadlock.
+func sleepUntilKilled() {
+	for {
+		time.Sleep(time.Hour)
+	}
 }

@@ -120,7 +120,7 @@ type mainOutput struct {
 }
 
 func (o mainOutput) Write(p []byte) (int, error) {
-	_, _ = abi.LogWriter{o.main.log, o.kind == kindStderr}.Write(p)
+	_, _ = abi.LogWriter{To: o.main.log, Stderr: o.kind == kindStderr}.Write(p)
 	if client := o.main.currentClient(); client != nil && client.stream.ctx.Err() == nil {
 		client.announce()
 		_, _ = streamWriter{client.stream, o.kind}.Write(p)

@@ -28,7 +28,12 @@ function vm(i: number, phase = VMPhase.VM_PHASE_RUNNING, host = i) {
   const memoryBytes = (i % 13 === 0 ? 2048n : i % 3 === 0 ? 1024n : 512n) * MiB;
   const file = { digest: "ab".repeat(32), sizeBytes: GiB };
   const program = { argv: ["nginx", "-g", "daemon off;"], env: { PATH: "/usr/bin:/bin", LANG: "C.UTF-8" } };
-  const boot = { kernel: file, initrd: file, program, disks: [{ name: "root", source: file }, { name: "writable-layer" }] };
+  const boot = {
+    kernel: file,
+    initrd: file,
+    program,
+    disks: [{ name: "root", source: file }, { name: "writable-layer" }],
+  };
   return create(VMSchema, {
     name: `vm-${i}`,
     uid: `${i}`,

@@ -48,7 +48,7 @@ func (c *client) useContainers() {
 		}}
 	case n >= 40:
 		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-			Name: name, Merge: true, Fields: []string{"container.reference"}, Restart: r.IntN(3) > 0, ResolveImage: r.IntN(2) == 0,
+			Name: name, Merge: true, Fields: []string{"image.reference"}, Restart: r.IntN(3) > 0, ResolveImage: r.IntN(2) == 0,
 			Spec:        &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: tag}}},
 			DetachPaths: chance.Pick(r, nil, nil, nil, []string{"/data", "/log"}),
 		}}

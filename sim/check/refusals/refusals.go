@@ -73,6 +73,8 @@ func (p *prediction) anyOp() {
 	c := p.cmd
 	revision, _ := record.RequestRevision(c.RequestId)
 	p.must(text.RequestIDFromFuture, revision > p.Meta().Applied)
+	// Simulated users name only existing fields. After a rename, their updates would otherwise stop unnoticed.
+	p.may(text.MaskUnknown, false)
 	p.must(text.RequestIDExpired, revision < p.Meta().Restored)
 	p.may(text.RequestIDExpired, true) // the client checks the age of its id
 	for _, t := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly} {

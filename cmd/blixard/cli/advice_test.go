@@ -123,3 +123,29 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 		t.Errorf("only %d texts name a command or a flag", texts)
 	}
 }
+
+func TestGuessesLeadToTheRealName(t *testing.T) {
+	for guess, want := range map[string]string{
+		"vm logs web":                "blixard logs",
+		"vm top web":                 "blixard top",
+		"--server x vm stats":        "blixard stats",
+		"vm unpause web":             "blixard vm resume",
+		"resume web":                 "blixard vm resume",
+		"node top":                   "blixard node stats",
+		"node restore n1":            "blixard node uncordon",
+		"vm resize web --restart":    "--now",
+		"vm build web --restart":     "--now",
+		"vm rollback web --restart":  "--now",
+		"vm create web --port 80:80": "--publish",
+		"run --port 80:80 nginx":     "--publish",
+		"vm list --restart":          "blixard vm list --help",
+		"vm explain web logs":        "blixard vm explain --help",
+	} {
+		var out bytes.Buffer
+		code := Run(t.Context(), strings.Fields(guess), nil, &out, &out)
+		_, next, _ := strings.Cut(out.String(), "next:")
+		if code == 0 || !strings.Contains(next, want) {
+			t.Errorf("%s: exit code %d, want advice with %q:\n%s", guess, code, want, &out)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -73,8 +74,16 @@ func adviseForce(command *kong.Node, err error) error {
 	return err
 }
 
-// explainFlag returns why a command lacks a flag of Docker, or nil.
+// guessedFlags has the real names of flags that users expect.
+var guessedFlags = map[string]string{"--restart": "now", "--port": "publish", "--ports": "publish", "--vcpus": "cpus"}
+
+// explainFlag returns why a command lacks a flag that Docker has or that users expect, or nil.
 func explainFlag(command *kong.Node, flag string) *failure.Failure {
+	realName := guessedFlags[flag]
+	if slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == realName }) {
+		return &failure.Failure{Code: failure.ExitUsage, What: "unknown flag " + flag, Why: "the flag has another name", Next: fmt.Sprint("use --", realName)}
+	}
+
 	if command.Parent != nil && command.Parent.Name == "volume" {
 		return docker.ExplainFlag("volume "+command.Name, flag)
 	}
@@ -86,6 +95,11 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 func usageError(args []string, command *kong.Node, err error) *failure.Failure {
 	if m := unknownFlag.FindStringSubmatch(err.Error()); m != nil && command != nil {
 		if f := explainFlag(command, m[1]); f != nil {
+			return f
+		}
+	}
+	if m := unexpectedArgument.FindStringSubmatch(err.Error()); m != nil && command != nil {
+		if f := docker.ExplainSubcommand(command.Name, m[1]); f != nil {
 			return f
 		}
 	}
@@ -111,4 +125,7 @@ func usageError(args []string, command *kong.Node, err error) *failure.Failure {
 	return f
 }
 
-var unknownFlag = regexp.MustCompile(`^unknown flag (-[\w-]+)`)
+var (
+	unexpectedArgument = regexp.MustCompile(`^unexpected argument ([\w-]+)`)
+	unknownFlag        = regexp.MustCompile(`^unknown flag (-[\w-]+)`)
+)

@@ -234,15 +234,30 @@ func (d *daemon) openDisk() (core.Image, *inbox, error) {
 		// VMs can fill the disk, and the daemon must still be able to delete them.
 		Reserve: 64 << 20,
 	})
-	if errors.Is(err, bolt.ErrInUse) {
-		err = &failure.Failure{Code: failure.ExitError, What: "another daemon uses the data directory " + d.cfg.DataDir, Why: err.Error(),
-			Next: "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"}
-	}
 	if err != nil {
-		return image, nil, err
+		return image, nil, explainOpenError(d.cfg.DataDir, err)
 	}
 	d.disk = disk
 	return image, in, nil
+}
+
+// explainOpenError adds the remedy to an error of [bolt.Open] if the database belongs to another daemon or version.
+func explainOpenError(dataDir string, err error) error {
+	f := &failure.Failure{Code: failure.ExitError, What: "can't use the data directory " + dataDir}
+	switch {
+	case errors.Is(err, bolt.ErrInUse):
+		f.What = "another daemon uses the data directory " + dataDir
+		f.Next = "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"
+	case errors.Is(err, bolt.ErrOlder):
+		f.Next = "the database is unchanged: start the older version again, or create a new cluster with another --data-dir"
+	case errors.Is(err, bolt.ErrNewer):
+		f.Next = "the database is unchanged: start the newer version again"
+	default:
+		return err
+	}
+
+	f.Why = cmp.Or(errors.Unwrap(err), err).Error() // the cause, without the advice of package bolt
+	return f
 }
 
 // isNumberedName reports whether a name is the one that a cluster gives to a node whose own name is

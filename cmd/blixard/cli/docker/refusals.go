@@ -72,9 +72,37 @@ var refusedCommands = []refusal{
 	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' or 'blixard vm backup' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
-	{"compose stack", "the command has another name", "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
-	{"update", "the command has another name", "blixard vm update NAME"},
-	{"info system", "the command has another name", "blixard cluster status"},
+	{"compose stack", otherName, "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
+	{"update", otherName, "blixard vm update NAME"},
+	{"resume", otherName, "blixard vm resume NAME"},
+	{"info system", otherName, "blixard cluster status"},
+}
+
+const otherName = "the command has another name"
+
+// guessedCommands has the subcommands that users expect, by group. The parser would suggest a similar word, such as stop for top.
+var guessedCommands = map[string][]refusal{
+	"vm": {
+		{"logs log", otherName, "blixard logs NAME"},
+		{"top", otherName, "use 'blixard top NAME' for processes, or 'blixard stats' for resource usage"},
+		{"stats", otherName, "blixard stats"},
+		{"unpause", otherName, "blixard vm resume NAME"},
+		{"ps", otherName, "blixard vm list"},
+		{"inspect status", otherName, "blixard vm get NAME"},
+		{"port", otherName, "blixard port NAME"},
+		{"kill", otherName, "blixard kill NAME"},
+		{"wait", otherName, "blixard wait NAME"},
+	},
+	"node": {
+		{"top", otherName, "blixard node stats"},
+		{"inspect status", otherName, "blixard node get NODE"},
+		{"restore undrain", otherName, "use 'blixard node uncordon NODE' to end a drain"},
+	},
+}
+
+// ExplainSubcommand returns the real name of a command that a group lacks, or nil.
+func ExplainSubcommand(group, name string) *failure.Failure {
+	return explain(guessedCommands[group], name, fmt.Sprintf("there is no command %q", group+" "+name))
 }
 
 // ExplainFlag returns why a command lacks a flag of Docker, or nil if Docker has no such flag.

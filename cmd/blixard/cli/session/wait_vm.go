@@ -3,6 +3,7 @@ package session
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -98,6 +99,10 @@ func (s *Session) CreateAll(
 // NewVMChange returns a change for ChangeAll that waits for some conditions. vm is the answer to the request.
 func (s *Session) NewVMChange(what string, vm *blixardv1.VM, several bool, conditions ...blixardv1.VMCondition) *Change {
 	w := s.VMWait(what, vm, conditions...)
+	awaitsStart := slices.Contains(conditions, VMStarted) || slices.Contains(conditions, blixardv1.VMCondition_VM_CONDITION_BOOTED)
+	if awaitsStart && vm.GetSpec().GetDeleteAfterEnd() {
+		return s.startWithRm(w, vm, several)
+	}
 	return w.Change(func(bool) output.Result { return vmview.Result(w.last, several) })
 }
 

@@ -132,8 +132,8 @@ func validateEarly(d *draft.VM) error {
 
 // SizeFlags are the part of [SpecFlags] that 'vm resize' has, too.
 type SizeFlags struct {
-	Memory *specfile.Size `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2GiB (default 512m)."`
-	Cpus   *float64       `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
+	Memory *specfile.Size `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2GiB (default 512m for a new VM)."`
+	Cpus   *float64       `placeholder:"N" help:"Number of vCPUs, rounded up (default 1 for a new VM)."`
 
 	MemorySwap        *specfile.Size `hidden:"" help:"A VM has no swap space."`
 	MemoryReservation specfile.Size  `hidden:"" help:"The host reserves all memory of a VM, so this is the least value of --memory."`

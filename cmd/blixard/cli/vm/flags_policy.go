@@ -15,7 +15,7 @@ import (
 // PolicyFlags are the part of [SpecFlags] that decides when and where a VM runs.
 type PolicyFlags struct {
 	Restart     string            `placeholder:"POLICY" help:"Restart the VM after its end: no, on-failure[:COUNT] or always."`
-	Rm          *bool             `help:"Delete the VM when it ends."`
+	Rm          *bool             `help:"Delete the VM when it ends or is stopped."`
 	StopTimeout *stopTimeout      `placeholder:"TIME" help:"Time to shut down before the VM is killed, in seconds or such as 2m."`
 	OnUpdate    string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
 	OnHostLoss  string            `placeholder:"WHAT" help:"${spec_on_host_loss_help}"`
@@ -52,6 +52,7 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 
 	return cmp.Or(
 		f.applyRestart(spec),
+		f.checkRmOfUpdate(d),
 		f.applyOnHostLoss(d),
 		draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate),
 	)
@@ -87,6 +88,31 @@ func (f *PolicyFlags) applyRestart(spec *blixardv1.VMSpec) error {
 		spec.MaxRestarts = uint32(n)
 	}
 	return draft.EnumFlag(&spec.RestartPolicy, "--restart", policy)
+}
+
+// checkRmOfUpdate rejects an update in which --rm or --restart contradicts the VM's value of the other flag.
+func (f *PolicyFlags) checkRmOfUpdate(d *draft.VM) error {
+	const never = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	if d.Existing == nil || !d.Spec.DeleteAfterEnd {
+		return nil
+	}
+
+	hasOnlyRm := f.Rm != nil && f.Restart == ""
+	if hasOnlyRm && d.Existing.GetSpec().GetRestartPolicy() != never {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "--rm can't be combined with the restart policy of " + d.Name,
+			Next: "add --restart no; the VM is then deleted at its next end or stop",
+		}
+	}
+	if f.Restart != "" && d.Spec.RestartPolicy != never {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "--restart " + f.Restart + " can't be combined with the --rm of " + d.Name,
+			Next: "add --rm=false",
+		}
+	}
+	return nil
 }
 
 func (f *SpecFlags) applyOnHostLoss(d *draft.VM) error {

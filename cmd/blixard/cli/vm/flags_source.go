@@ -35,7 +35,7 @@ func (f *SourceFlags) applySource(d *draft.VM, argv []string) error {
 	}
 	takesArguments := f.Image != "" || f.Process
 	if len(argv) > 0 && !takesArguments {
-		return failure.Usagef("unexpected argument %s; to run a program, use --image NAME -- PROGRAM", argv[0])
+		return &failure.Failure{Code: failure.ExitUsage, What: "unexpected argument " + argv[0], Next: adviseOnProgram(d.Spec)}
 	}
 
 	draft.SetIfGiven(&d.Spec.Prebuild, f.Prebuild)
@@ -68,6 +68,19 @@ func (f *SourceFlags) applySource(d *draft.VM, argv []string) error {
 		return f.applyBootImage(d)
 	}
 	return nil
+}
+
+// adviseOnProgram returns the remedy for arguments that lack --image or --process.
+func adviseOnProgram(spec *blixardv1.VMSpec) string {
+	switch source := spec.Source.(type) {
+	case nil:
+		return "to run a program, use --image NAME -- PROGRAM"
+	case *blixardv1.VMSpec_Image:
+		return "to change the program, use --image " + source.Image.Reference + " -- PROGRAM"
+	case *blixardv1.VMSpec_Process:
+		return "to change the program, use --process -- PROGRAM"
+	}
+	return "remove the argument: only a container image or a process has a program"
 }
 
 // givenSources returns one flag for each kind of source that the user has named.
@@ -137,7 +150,7 @@ func parseDisk(d *draft.VM, text string) (*blixardv1.Disk, error) {
 }
 
 // wrongKind returns the error for a flag that does not apply to the source of a draft.
-func wrongKind(d *draft.VM, flag, required string) error {
+func wrongKind(d *draft.VM, flag, required string) *failure.Failure {
 	kind := "has no source"
 	next := "remove the flag"
 	switch d.Spec.Source.(type) {

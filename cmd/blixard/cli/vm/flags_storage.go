@@ -75,13 +75,13 @@ func attachVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, text string) er
 
 // mountVolume applies --volume [SOURCE:]/PATH[:OPTIONS]. An earlier volume moves to the path.
 func (f *SpecFlags) mountVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, text string) error {
-	image := d.Spec.GetImage()
-	if image == nil {
-		return wrongKind(d, "--volume with a path", "a container image")
-	}
 	mount, err := parseVolumeFlag(text)
 	if err != nil {
 		return err
+	}
+	image := d.Spec.GetImage()
+	if image == nil {
+		return refuseMountPoint(d, mount)
 	}
 
 	switch old := findMount(earlier, mount.Volume); {
@@ -108,6 +108,26 @@ func (f *SpecFlags) mountVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, t
 		d.Spec.Volumes = append(d.Spec.Volumes, mount)
 	}
 	return nil
+}
+
+// refuseMountPoint returns the error for --volume with a path in a VM without a container image.
+func refuseMountPoint(d *draft.VM, mount *blixardv1.VolumeMount) error {
+	refusal := wrongKind(d, "--volume with a path", "a container image")
+	hasGuest := d.Spec.Source != nil && d.Spec.GetProcess() == nil
+	if !hasGuest {
+		return refusal
+	}
+	if isLocalPath(mount.Volume) {
+		refusal.Next = "use --share TAG=/DIR for a directory of the host, and mount it in the guest"
+		return refusal
+	}
+
+	value := cmp.Or(mount.Volume, "NAME")
+	if mount.ReadOnly {
+		value += ":ro"
+	}
+	refusal.Next = "use -v " + value + ", which attaches the volume as a disk, and mount it in the guest"
+	return refusal
 }
 
 // findMount returns the mount of a volume, or nil.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
@@ -83,7 +84,7 @@ func TestFlagsChangeSpec(t *testing.T) {
 		"a volume without a path is a disk": {kernelVM, "-v data:ro", "boot: {}, volumes: ['data:ro']"},
 		"an earlier volume moves, and a new one gets another disk": {"image: nginx, volumes: [{volume: a, disk: mount-0, mount_point: /old}]",
 			"-v b:/b -v a:/a", "image: nginx, volumes: [{volume: a, disk: mount-0, mount_point: /a}, {volume: b, disk: mount-1, mount_point: /b}]"},
-		"--rm ends the restarts":                 {kernelVM, "--rm", "boot: {}, delete_after_end: true, restart_policy: never"},
+		"--rm suits a VM without restarts":       {"boot: {}, restart_policy: never", "--rm", "boot: {}, delete_after_end: true, restart_policy: never"},
 		"a VM that is kept also keeps its files": {"image: nginx, delete_after_end: true, on_host_loss: replace", "--rm=false", containerVM},
 		"a timeout may have a unit":              {kernelVM, "--stop-timeout 2m", "boot: {}, stop_grace: 2m"},
 		"a timeout of 0 is not the default":      {kernelVM, "--stop-timeout 0", "boot: {}, stop_grace: 1ms"},
@@ -169,5 +170,20 @@ func TestSetFlagIsAppliedLast(t *testing.T) {
 	}
 	if _, err := parseArgs(t, "create", "web", "--set", "vcpus").Create.draftFromFlags(); err == nil || !strings.Contains(err.Error(), "want KEY=VALUE") {
 		t.Error(err)
+	}
+}
+
+func TestAdviceSuitsTheKindOfVM(t *testing.T) {
+	for name, c := range map[string]struct{ vm, flags, want string }{
+		"the program of a process":    {processVM, "-- /bin/true", "--process -- PROGRAM"},
+		"the command of an image":     {containerVM, "-- /bin/true", "--image nginx -- PROGRAM"},
+		"a kernel has no program":     {kernelVM, "-- /bin/true", "remove the argument"},
+		"a volume becomes a disk":     {kernelVM, "-v d:/d:ro", "use -v d:ro,"},
+		"a directory becomes a share": {kernelVM, "-v ./d:/d", "--share"},
+	} {
+		_, err := updated(t, c.vm, c.flags)
+		if err == nil || !strings.Contains(failure.AsFailure(err).Next, c.want) {
+			t.Errorf("%s: got %#v, want advice with %q", name, err, c.want)
+		}
 	}
 }

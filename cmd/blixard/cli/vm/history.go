@@ -20,6 +20,7 @@ func (c *rollbackCmd) Run(s *session.Session) error {
 	return s.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
 		old, _ := s.GetVM(name) // the rollback reports an error
 		vm, err := s.API.VM.RollbackVM(s.Context(), &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now})
+		warnAboutNewRm(s, old, vm)
 		reportWritableLayer(s, old, vm)
 		return vm, err
 	}, upToDate)

@@ -3,7 +3,6 @@ package vm
 import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -16,14 +15,15 @@ type resizeCmd struct {
 }
 
 func (*resizeCmd) Help() string {
-	return "Memory changes at once, up to the amount at the last start. All else takes effect at the next start."
+	return "A missing flag leaves its size unchanged. " +
+		"Memory changes at once, up to the amount at the last start. All else takes effect at the next start."
 }
 
 // Run updates the memory and vCPUs of a VM, and waits for the part of the change that needs no
 // restart.
 func (c *resizeCmd) Run(s *session.Session) error {
 	if c.Memory == nil && c.Cpus == nil {
-		return failure.Usagef("nothing to change: set --memory or --cpus")
+		return nothingToChange(c.Name, c.Now, "set --memory or --cpus")
 	}
 	vm, err := s.GetVM(c.Name)
 	if err != nil {

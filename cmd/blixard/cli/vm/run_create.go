@@ -137,7 +137,7 @@ func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	}
 	now, err := s.AwaitVM("start", vm, session.VMStarted)
 	if err != nil && !s.IsTimeUp(err) {
-		if why := findFailure(s, vm); why != "" {
+		if why := s.FindFailure(vm); why != "" {
 			err = &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: why}
 		}
 	}
@@ -193,16 +193,4 @@ func adviseUpdate(name, advice string) string {
 		"change --require", "change the labels"+with("--require KEY=VALUE"),
 		"--hypervisor qemu", "QEMU"+with("--hypervisor qemu"),
 	).Replace(advice)
-}
-
-// findFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
-func findFailure(s *session.Session, vm *blixardv1.VM) string {
-	if r, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision}); err == nil {
-		for _, e := range r.Events {
-			if e.Type == "VMFailed" {
-				return e.Message
-			}
-		}
-	}
-	return ""
 }

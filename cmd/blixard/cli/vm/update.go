@@ -33,7 +33,10 @@ type updateCmd struct {
 }
 
 func (*updateCmd) Help() string {
-	return "A missing flag leaves its field unchanged. Variables, labels, volumes and disks are added to those of the VM. " +
+	return "A missing flag leaves its field unchanged: the defaults below are those of a new VM. " +
+		"The guest gets a change at its next start, or with --now. " +
+		"Published ports, network aliases, labels, --rm and --on-host-loss change at once.\n\n" +
+		"Variables, labels, volumes and disks are added to those of the VM. " +
 		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
 		"--pull always follows a tag that has moved."
 }
@@ -70,8 +73,8 @@ func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 	case len(c.File) == 0 && c.Name == "":
 		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
 	case len(c.File) == 0 && same && c.Pull == nil:
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
-			Next: fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
+		next := fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)
+		return nil, nothingToChange(c.Name, c.Now, next)
 	case len(c.File) == 0:
 		return nil, nil
 	case !same:
@@ -83,6 +86,14 @@ func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 			draftNames(drafts), c.Name)
 	}
 	return drafts, err
+}
+
+// nothingToChange returns the error for a command without a change. With --now, the user probably means an earlier change.
+func nothingToChange(name string, now bool, next string) error {
+	if now {
+		next = "'blixard vm restart " + name + "' applies an earlier change; for a new one, " + next
+	}
+	return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: next}
 }
 
 func draftNames(drafts []*draft.VM) string {
@@ -168,17 +179,40 @@ func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
 	}
 }
 
+// warnAboutNewRm warns if a change has set delete_after_end, which does not wait for the next start.
+func warnAboutNewRm(s *session.Session, old, vm *blixardv1.VM) {
+	if vm.GetSpec().GetDeleteAfterEnd() && !old.GetSpec().GetDeleteAfterEnd() {
+		fmt.Fprintf(s.Err, "Warning: --rm takes effect at once, so %[1]s is deleted at its next end or stop. "+
+			"'blixard vm update %[1]s --rm=false' keeps the VM.\n", vm.Name)
+	}
+}
+
 // update replaces the spec, the labels and the annotations of a VM with those of a draft.
 func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err
 	}
 
+	// The next report of the host would delete the VM, and the user could not undo that.
+	addsRm := d.Spec.DeleteAfterEnd && !d.Existing.GetSpec().GetDeleteAfterEnd()
+	hasRun := d.Existing.GetStatus().GetStartCount() > 0
+	if addsRm && hasRun && docker.HasEnded(d.Existing) {
+		return nil, &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "--rm would delete " + d.Name + ", which has already ended",
+			Next: "start the VM first, or use 'blixard vm delete " + d.Name + "'",
+		}
+	}
+
 	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
 		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
 		Spec: d.Spec, Labels: d.Labels, Annotations: d.Annotations, UpdateMask: []string{"spec", "labels", "annotations"},
 		ValidateOnly: validateOnly, Restart: restart, ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
-	if reportWritableLayer(s, d.Existing, r); err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
+	if !validateOnly {
+		warnAboutNewRm(s, d.Existing, r)
+	}
+	reportWritableLayer(s, d.Existing, r)
+	if err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
 		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n", d.Name, d.Spec.GetImage().GetReference())
 	}
 	removed := maps.Clone(d.Existing.GetLabels())

@@ -16,7 +16,7 @@ type Cmd struct {
 	Resume   ResumeCmd   `cmd:"" help:"Resume paused VMs."`
 	Resize   resizeCmd   `cmd:"" help:"Change a VM's memory or CPUs."`
 	Migrate  migrateCmd  `cmd:"" aliases:"move" help:"Move VMs to another host."`
-	Update   updateCmd   `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
+	Update   updateCmd   `cmd:"" help:"Change a VM's spec. Most changes take effect at the next start."`
 	Rollback rollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`
 	Unshare  unshareCmd  `cmd:"" help:"Stop a VM, copy its live shares into volumes, and start it again."`
 	Build    buildCmd    `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
@@ -42,7 +42,7 @@ var LongHelp = kong.Vars{
 	"update_file_help":       "YAML file with complete new specs, or - for standard input. Repeatable.",
 	"spec_flake_help":        "Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach.",
 	"spec_health_help":       "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
-	"spec_volume_help":       "Mount a volume, or a local file or directory. With --kernel, NAME[:ro] attaches a volume as a disk. Repeatable.",
+	"spec_volume_help":       "Mount a volume, or a local file or directory. Without a container image, NAME[:ro] attaches a disk. Repeatable.",
 	"spec_set_help":          "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"spec_secret_help":       "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
 	"spec_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default: wait if it keeps data; see --copies).",

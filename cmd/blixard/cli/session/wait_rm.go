@@ -1,0 +1,100 @@
+package session
+
+import (
+	"errors"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// startWithRm returns the change for the start of a VM with --rm. The VM may end and be deleted before the
+// wait has seen it run. As without --rm, the start has then succeeded unless the VM has failed.
+func (s *Session) startWithRm(w *Wait[*blixardv1.VM], vm *blixardv1.VM, several bool) *Change {
+	hasEnded := false
+
+	awaitStart := w.get
+	w.get = func(maxWait time.Duration) error {
+		err := awaitStart(maxWait)
+		if err == nil || !s.isDeleted(vm) {
+			return err
+		}
+
+		err = s.awaitRemoval(vm)
+		hasEnded = err == nil
+		return err
+	}
+
+	hasStarted := w.done
+	w.done = func() (string, bool, error) {
+		if hasEnded {
+			return "ended", true, nil
+		}
+		return hasStarted()
+	}
+
+	return w.Change(func(bool) output.Result {
+		result := vmview.Result(w.last, several)
+		if hasEnded {
+			result.Text = "VM " + vm.Name + " has ended with exit code 0, and was deleted because of --rm\n"
+		}
+		return result
+	})
+}
+
+// isDeleted reports whether the deletion of a VM has begun or is complete.
+func (s *Session) isDeleted(vm *blixardv1.VM) bool {
+	now, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: vm.Name})
+	if err != nil {
+		return connect.CodeOf(err) == connect.CodeNotFound
+	}
+	return now.Uid != vm.Uid || now.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED
+}
+
+// awaitRemoval waits until a VM with --rm is gone, and returns an error unless the VM has ended successfully.
+func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
+	var exitCode *int32
+	removed := errors.New("removed")
+	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: vm.Name, Revision: vm.Revision}
+	err := s.FollowResources(s.ctx, request, func(step *blixardv1.WatchResponse) error {
+		for _, removal := range step.Removed {
+			if removal.Uid == vm.Uid {
+				exitCode = removal.ExitCode
+				return removed
+			}
+		}
+		return nil
+	})
+	if !errors.Is(err, removed) {
+		return err
+	}
+	if exitCode == nil { // a user has deleted the VM
+		return &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.Name + " is gone", Why: GoneReason}
+	}
+
+	if *exitCode == 0 {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "VM " + vm.Name + " has failed, and was deleted because of --rm",
+		Why:  s.FindFailure(vm),
+		Next: "create the VM without --rm to keep its logs",
+	}
+}
+
+// FindFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
+func (s *Session) FindFailure(vm *blixardv1.VM) string {
+	if r, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision}); err == nil {
+		for _, e := range r.Events {
+			if e.Type == "VMFailed" {
+				return e.Message
+			}
+		}
+	}
+	return ""
+}

@@ -6,7 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// BootOverdue is the reason of a VM whose guest has been booting for bootOverdueAfter. A drain does not wait for such a replica.
+// BootOverdue is the reason of a VM whose guest has been booting for bootOverdueAfter. A drain reports such a replica as broken.
 const BootOverdue = "BootOverdue"
 
 const bootOverdueAfter = 300 * second

@@ -44,7 +44,6 @@ func (tx *tx) applyCommand() *logv1.Response {
 	resp.Revision = tx.index
 	tx.placePending()
 	tx.repairCopies()
-	tx.deleteStandIns()
 	tx.advanceDrains()
 	tx.repairCopies()
 	if tx.holdersChanged || tx.cmd.GetSettle() != nil {

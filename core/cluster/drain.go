@@ -30,6 +30,8 @@ import (
 // already leaving. Otherwise it keeps running, and is reconsidered whenever resources are freed.
 // Capacity is not reserved while the VM stops. If another VM takes it, the drained VM waits for a
 // host in the usual order of priority.
+//
+// The replicas of a service stop one at a time: see network.AwaitedReplica.
 
 const (
 	// defaultParallel is low, because each move may stop a VM and copy a Nix closure.
@@ -190,7 +192,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 // drainNode starts as many moves off n as its drain allows, and updates Drain.Done. An unresponsive
 // host gets no new moves, and its drain completes when a fence releases its VMs.
 func (tx *tx) drainNode(n *logv1.Node, r *room) {
-	placed := tx.placedByPriority(n.Id)
+	placed := tx.drainOrder(n.Id)
 	leaving, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
 		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
@@ -204,12 +206,12 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 		}
 	}
 	for _, vm := range placed {
-		if n.Drain.StopLocal && record.WaitsForHost(vm) && network.ReliefFor(vm, tx.otherReplicas(vm)).Await != "" {
-			left++
-			continue
-		}
 		switch tx.drainStep(n, tx.VM(vm.Name), n.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
+			if tx.awaitsReplica(vm) {
+				left++
+				continue
+			}
 			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
@@ -220,13 +222,17 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				leaving++
 				continue
 			}
+			wouldStop := n.Drain.StopLocal || !record.WaitsForHost(vm)
+			if wouldStop && tx.awaitsReplica(vm) {
+				continue
+			}
 			if record.WaitsForHost(vm) { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
 				continue
 			}
-			if vm.Run && !tx.prepareLeave(vm, r) {
+			if vm.Run && r.claimHost(vm) == nil {
 				continue
 			}
 			leaving++
@@ -388,22 +394,19 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	return list
 }
 
-// predictNodeDrain returns the next step of each VM on a node, in the order of their priority. Each
+// predictNodeDrain returns the next step of each VM on a node, in the order of the drain. Each
 // predicted move uses up capacity in r, so that later VMs are not promised the same resources.
 func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
 		lost = "; the host has not responded" + record.DescribeSilence(n)
 	}
-	for _, vm := range s.placedByPriority(n.Id) {
-		noRoom, awaits, relief := "", "", network.ReliefFor(vm, stopped.Apply(s.otherReplicas(vm)))
-		if stopLocal && record.WaitsForHost(vm) {
-			awaits = network.Relief{Await: relief.Await}.Clause()
-		}
+	for _, vm := range s.drainOrder(n.Id) {
+		noRoom := ""
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if to := s.liveTarget(r, vm, nil); to != nil {
-				m.Node, m.Message = to.Name, fmt.Sprintf("the VM would move to %s while running", to.Name)+lost+awaits
+				m.Node, m.Message = to.Name, fmt.Sprintf("the VM would move to %s while running", to.Name)+lost
 				list = append(list, m)
 				continue
 			}
@@ -415,7 +418,18 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 				}
 			}
 		}
+
+		others := stopped.Apply(s.otherReplicas(vm))
+		awaited := network.AwaitedReplica(vm, others)
+		isBlocked := awaited != nil && network.IsBroken(awaited) && lost == "" // a fence releases the VM anyway
+		if stopsVM(m.Step) && isBlocked {
+			m.Step = logv1.DrainStep_DRAIN_STEP_BLOCKED
+		}
+
 		switch m.Step {
+		case logv1.DrainStep_DRAIN_STEP_BLOCKED:
+			m.AwaitedReplica = awaited.Name
+			m.Message = text.DrainBlockedByReplica.With(awaited.Name)
 		case logv1.DrainStep_DRAIN_STEP_MOVING:
 			switch {
 			case vm.Deleting:
@@ -437,8 +451,9 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 				break
 			}
 			if to := r.claimHost(vm); to != nil {
-				m.Node, m.Message = to.Name, "the VM would be stopped, and started on "+to.Name+lost+relief.Clause()
-			} else if m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost; !relief.Relieved {
+				m.Node, m.Message = to.Name, "the VM would be stopped, and started on "+to.Name+lost
+			} else {
+				m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
@@ -446,19 +461,28 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 			m.Message += s.notLiveClause(vm, noRoom)
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			m.Message = fmt.Sprintf("the disks keep the VM on its host, so it is stopped until 'blixard node uncordon %s'", n.Name)
-			m.Message += s.notLiveClause(vm, noRoom) + lost + awaits
+			m.Message += s.notLiveClause(vm, noRoom) + lost
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = "the disks keep the VM on its host, and it is stopped"
 			if record.HasFinished(vm) {
 				m.Message = "the VM has ended, and its restart policy does not start it again"
 			}
 		}
-		if leaves := m.Step == logv1.DrainStep_DRAIN_STEP_NEXT; relief.Await == "" && (leaves || m.Step == logv1.DrainStep_DRAIN_STEP_STOPPING) {
-			stopped[vm.Name] = leaves
+
+		if stopsVM(m.Step) {
+			predictReplicaStop(m, vm, others)
+			if awaited == nil {
+				stopped[vm.Name] = m.Step == logv1.DrainStep_DRAIN_STEP_NEXT
+			}
 		}
 		list = append(list, m)
 	}
 	return list
+}
+
+// stopsVM reports whether a step ends the guest of a VM that can't migrate live.
+func stopsVM(step logv1.DrainStep) bool {
+	return step == logv1.DrainStep_DRAIN_STEP_NEXT || step == logv1.DrainStep_DRAIN_STEP_STOPPING
 }
 
 // notLiveClause returns a clause to append to a plan, with the reason why a VM can't migrate live,

@@ -145,6 +145,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += fmt.Sprintf("; this host is drained, and the VM stays stopped there until 'blixard node uncordon %s'", node.GetName())
 	case node.GetDrain() != nil && s.drainStep(node, vm, false) == logv1.DrainStep_DRAIN_STEP_NEXT:
 		why += "; this host is being drained; the VM leaves when it is next and another host has enough free resources"
+		if awaited := network.AwaitedReplica(vm, s.otherReplicas(vm)); awaited != nil {
+			why += "; " + text.DrainAwaitsReplica.With(awaited.Name)
+		}
 	case vm.GetStatus().GetReason() == diskFull:
 		why += "; the VM is paused: " + vm.Status.Message
 	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":

@@ -128,9 +128,6 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	if _, name := record.SubjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
 	}
-	if was.StandInFor != "" && is.Deleting {
-		was = edited(clone(was), fields{"Run": false, "Deleting": true})
-	}
 	switch op := cmd.GetOp().(type) {
 	case *logv1.Command_Restore, *logv1.Command_SessionOp, *logv1.Command_Collect, *logv1.Command_RestoreSnapshot:
 		return ""

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/schedule"
@@ -22,35 +24,46 @@ func (s *State) replicaPlaces(vm *logv1.VM) []schedule.Replica {
 	return network.ReplicaPlaces(s.otherReplicas(vm), func(id uint64) map[string]string { return placement.HostLabels(s.Node(id)) })
 }
 
-// prepareLeave reports whether a drain may now stop a VM that is to run on another host.
-func (tx *tx) prepareLeave(vm *logv1.VM, r *room) bool {
-	relief := network.ReliefFor(vm, tx.otherReplicas(vm))
-	if relief.Await != "" {
-		return false
-	}
-	if fits := r.claimHost(vm) != nil; !fits || relief.StandIn == nil {
-		return fits || relief.Relieved
-	}
-	if tx.cmd.GetPlace() == nil || tx.subjectVM != nil { // a uid needs an entry of its own, which the leader proposes
-		tx.retryPending()
-		return false
-	}
-	standIn := tx.createVM(relief.StandIn).GetVm()
-	if standIn != nil {
-		standIn = copyVM(standIn)
-		standIn.StandInFor = vm.Name
-		tx.putRecord(vmKey(standIn.Name), standIn)
-		tx.addEvent("VMStandsIn", standIn.Name, standIn.Placement.GetNode(), text.VMStandsIn.With(vm.Name))
-		tx.retryPending() // the room may count the stand-in twice
-	}
-	return standIn == nil
+// awaitsReplica reports whether a drain must not stop a VM yet, because of another replica.
+func (s *State) awaitsReplica(vm *logv1.VM) bool {
+	return network.AwaitedReplica(vm, s.otherReplicas(vm)) != nil
 }
 
-// deleteStandIns deletes the stand-ins that are no longer needed.
-func (tx *tx) deleteStandIns() {
-	for _, name := range tx.addresses.StandIns() {
-		if of := tx.One(tx.VM(name).StandInFor); !network.NeedsStandIn(tx.VM(name), of.VM, of.Node) {
-			tx.deleteVM(&logv1.DeleteVMOp{Name: name})
+// drainOrder returns the VMs of a host by priority, except that the unhealthy replicas of a service come
+// just before its first healthy one, which would wait for them.
+func (s *State) drainOrder(node uint64) []*logv1.VM {
+	placed := s.placedByPriority(node)
+	isReached := map[string]bool{} // by service: its first healthy replica is in the list
+	var list []*logv1.VM
+	for i, vm := range placed {
+		service := vm.Spec.GetService()
+		isHealthy := network.MayServe(vm)
+		if !isHealthy && isReached[service] {
+			continue
 		}
+
+		if isHealthy && !isReached[service] {
+			isReached[service] = true
+			for _, later := range placed[i+1:] {
+				if later.Spec.GetService() == service && !network.MayServe(later) {
+					list = append(list, later)
+				}
+			}
+		}
+		list = append(list, vm)
+	}
+	return list
+}
+
+// predictReplicaStop adds to the plan for a VM that is to stop what it waits for, or that its service is
+// interrupted. others are the other replicas.
+func predictReplicaStop(move *logv1.DrainMove, vm *logv1.VM, others []*logv1.VM) {
+	if awaited := network.AwaitedReplica(vm, others); awaited != nil {
+		move.AwaitedReplica = awaited.Name
+		move.Message += "; " + text.DrainAwaitsReplica.With(awaited.Name)
+		return
+	}
+	if network.MayServe(vm) && !slices.ContainsFunc(others, network.InService) {
+		move.Message += "; " + text.DrainInterruptsService.With(vm.Spec.Service)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm"
 )
 
 var asServing = fields{"Replica": logv1.ReplicaState_REPLICA_STATE_SERVING}
@@ -75,68 +74,6 @@ func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
 		planned{"web-2", stepNext, "ant", "the VM would be stopped, and started on ant"}, planned{"web-4", stepNext, "bee", "the VM would be stopped, and started on bee"})
 }
 
-// drainReplicas drains the host of replicas that can't move live, because they run an older spec.
-func drainReplicas(t *testing.T, names ...string) *scene {
-	s := newScene(t, "ant")
-	for _, name := range names {
-		s.addVM(name, replicaSpec("web", tcpPort(80)))
-		s.observe(name, asServing)
-		s.accept(updateCmd(name, edited(replicaSpec("web", tcpPort(80)), fields{"Priority": 1})))
-	}
-	s.addHost("bee")
-	s.accept(&logv1.DrainOp{Name: "ant"})
-	return s
-}
-
-func TestDrainWaitsForAnotherReplica(t *testing.T) {
-	s := drainReplicas(t, "web-1", "web-2")
-	s.observe("web-1", asRemoved)
-	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_UNCHECKED})
-	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", "the VM would be stopped, and started on bee; " +
-		"the VM is the last healthy replica, and runs until web-1 is in service"})
-	s.observe("web-1", asServing)
-	s.wantVM("web-2", fields{"Placement.Leaving": true})
-}
-
-func TestDrainDoesNotWaitForReplicaThatHangsInItsBoot(t *testing.T) {
-	s := drainReplicas(t, "web-1", "web-2")
-	s.observe("web-1", asRemoved)
-	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING, "Reason": vmm.BootOverdue})
-	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", "the VM would be stopped, and started on bee; " +
-		"the VM is the last healthy replica, so a temporary one starts first"})
-}
-
-func TestDrainStopsLocalReplicaAfterAnotherHasStarted(t *testing.T) {
-	s, spec := newScene(t, "ant", "bee"), edited(replicaSpec("web"), fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT})
-	s.addVM("web-1", spec)
-	s.addVM("web-2", replicaSpec("web"))
-	s.observe("web-1", asServing)
-	s.accept(updateCmd("web-1", edited(spec, fields{"Priority": 1})))
-	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
-	s.wantVM("web-1", fields{"Placement.Held": false})
-	s.observe("web-2", asServing)
-	s.wantVM("web-1", fields{"Placement.Held": true})
-}
-
-func TestDrainStartsStandInForOnlyReplica(t *testing.T) {
-	s := drainReplicas(t, "web")
-	wantEqual(t, s.Meta().PlaceMore, true)
-	s.accept(&logv1.PlaceOp{})
-	standIn := s.Addresses().StandIns()[0]
-	s.wantVM("web", fields{"Placement.Leaving": false})
-
-	cancelled := s.fork()
-	cancelled.accept(&logv1.CordonOp{Name: "ant"})
-	cancelled.wantVM(standIn, fields{"Deleting": true})
-
-	s.observe(standIn, asServing)
-	s.observe("web", asRemoved)
-	s.wantHost("web", "bee")
-	s.wantVM(standIn, fields{"Deleting": false})
-	s.observe("web", asServing)
-	s.wantVM(standIn, fields{"Deleting": true})
-}
-
 func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
 	s := webScene(t, replicaSpec("web"))
 	asStarting := fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING}
@@ -153,13 +90,6 @@ func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
 	wantEqual(t, network.InService(s.Shown(s.VM("web"))), false)
 }
 
-func TestDrainAwaitsReportOfReturnedReplica(t *testing.T) {
-	s := webScene(t, replicaSpec("web"))
-	s.observe("web", asServing)
-	vm := edited(s.VM("web"), fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "HostReturned"})
-	wantEqual(t, network.ReliefFor(vm, nil).Await, "web")
-}
-
 // Seed 1288528: the drain still waited for a replica that was paused on another host.
 func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
 	s := newScene(t, "ant")
@@ -171,27 +101,6 @@ func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
 	tx := s.lastTx()
 	tx.touchDrains(s.VM("web-2"))
 	wantEqual(t, tx.meta.DrainMore, true)
-}
-
-// Seed 1227199: the dry run counted a replica as healthy that the same drain stops first.
-func TestDryRunCountsReplicasThatItStops(t *testing.T) {
-	for _, how := range []blixardv1.OnHostLoss{blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE} {
-		s := newScene(t, "ant")
-		for _, vm := range []struct {
-			name string
-			spec *blixardv1.VMSpec
-		}{{"web-1", edited(replicaSpec("web"), fields{"OnHostLoss": how})}, {"web-2", replicaSpec("web")}} {
-			s.addVM(vm.name, vm.spec)
-			s.observe(vm.name, asServing)
-			s.accept(updateCmd(vm.name, edited(vm.spec, fields{"Priority": 1})))
-		}
-		s.addHost("bee")
-		want := "the VM is the last healthy replica, so a temporary one starts first"
-		if how == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-			want = "the VM is the last healthy replica, and runs until web-1 is in service"
-		}
-		wantEqual(t, s.DrainMoves(true, s.NodeByName("ant"))[1].Message, text.Sentence("the VM would be stopped, and started on bee; "+want))
-	}
 }
 
 // Seed 1245579: the host had removed the VM after the backup, so its new guest had the attempt of the old one.

@@ -27,7 +27,6 @@ type Index struct {
 
 	services sorted.Map[string, serviceAddress] // service, network
 	replicas sorted.Map[string, struct{}]       // service, name of a VM
-	standIns sorted.Map[string, struct{}]       // name of a VM
 
 	networks        sorted.Map[uint32, *logv1.ClusterNetwork] // by the first address of their range
 	ranges, subnets runs                                      // the IPv4 addresses, and the numbers of the IPv6 subnets, of all networks
@@ -46,7 +45,7 @@ type Owner struct {
 func (x *Index) Copy() Index {
 	return Index{
 		*x.owners.Copy(), runs{*x.used.Copy()}, *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.bound.Copy(), *x.conflicts.Copy(),
-		*x.members.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+		*x.members.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(),
 		*x.networks.Copy(), runs{*x.ranges.Copy()}, runs{*x.subnets.Copy()},
 	}
 }
@@ -55,7 +54,7 @@ func (x *Index) Copy() Index {
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.used.Keys(), x.used.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys(),
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys(),
 		x.networks.Keys(), x.ranges.Keys(), x.ranges.Values(), x.subnets.Keys(), x.subnets.Values())
 }
 
@@ -79,7 +78,7 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 			}
 		}
 	}
-	if !sameAddresses || old.GetSpec() != now.GetSpec() || old.GetStandInFor() != now.GetStandInFor() {
+	if !sameAddresses || old.GetSpec() != now.GetSpec() {
 		x.countReplica(old, -1)
 		x.countReplica(now, +1)
 	}

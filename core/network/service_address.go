@@ -28,16 +28,8 @@ func (x *Index) Replicas(service string) (names []string) {
 	return names
 }
 
-// StandIns returns the sorted names of the VMs that drains have created.
-func (x *Index) StandIns() []string { return x.standIns.Keys() }
-
 // countReplica adds a VM, which may be nil, to its service, or removes it.
 func (x *Index) countReplica(vm *logv1.VM, delta int) {
-	if vm.GetStandInFor() != "" {
-		if x.standIns.Delete(vm.Name); delta > 0 {
-			x.standIns.Set(vm.Name, struct{}{})
-		}
-	}
 	service := vm.GetSpec().GetService()
 	if service == "" {
 		return

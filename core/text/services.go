@@ -9,5 +9,9 @@ var (
 		"only admins may add a VM to the service %[1]s, because its replica %[2]s reaches its host or publishes a port below %[3]s",
 		"use another name for the service, or ask an admin")
 	TheService = define("TheService", "the service %[1]s", "")
-	VMStandsIn = define("VMStandsIn", "the VM serves in place of %[1]s, until that has left its drained host", "")
+
+	DrainAwaitsReplica    = define("DrainAwaitsReplica", "replicas stop one at a time, so the VM runs until %[1]s is in service", "")
+	DrainBlockedByReplica = define("DrainBlockedByReplica",
+		"the VM keeps running, because the replica %[1]s is broken: repair it ('blixard vm explain %[1]s'), or continue without it ('blixard vm stop %[1]s')", "")
+	DrainInterruptsService = define("DrainInterruptsService", "the service %[1]s has no other running replica, so it is interrupted", "")
 )

@@ -108,7 +108,10 @@ func PinsRecord(p *blixardv1.Pins) *logv1.Pins {
 
 // DrainMove converts a move of a drain.
 func DrainMove(m *logv1.DrainMove) *blixardv1.DrainMove {
-	return &blixardv1.DrainMove{Vm: m.Vm, Step: blixardv1.DrainStep(m.Step), Node: m.From, Target: m.Node, Message: m.Message}
+	return &blixardv1.DrainMove{
+		Vm: m.Vm, Step: blixardv1.DrainStep(m.Step), Node: m.From, Target: m.Node,
+		Message: m.Message, AwaitedReplica: m.AwaitedReplica,
+	}
 }
 
 // OrphanedDisk converts an orphaned disk.

@@ -92,7 +92,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 			})
 		}
 	}
-	out.InService, out.StandInFor = network.InService(vm), vm.StandInFor
+	out.InService = network.InService(vm)
 	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,

@@ -18,7 +18,8 @@ import (
 //   - A drain never moves a VM with on_host_loss wait.
 //   - An offline migration needs no drain, but must not separate such a VM from its disks.
 //   - A drain is reported as done only if no VM is leaving, and none that can move is left.
-//   - At rest, a drained host has no VM that could move, and runs none that should be stopped.
+//   - At rest, a drained host has no VM that could move, and runs none that should be stopped,
+//     unless the drain reports that a broken replica blocks the VM.
 type drainsChecker struct{}
 
 func (ck *drainsChecker) subscribe(w *env) {
@@ -62,7 +63,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.Index, c.Name, is.Node)
 		case staysOnHost(c.New):
 			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.Index, c.Name, is.Node)
-		case c.New.Run && !hasRoomElsewhere(n, c.New) && !HasStandIn(n, c.New):
+		case c.New.Run && !hasRoomElsewhere(n, c.New):
 			w.FailRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.Index, c.Name, is.Node)
 		case under > bound:
 			w.FailRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.Index, under, is.Node, bound)
@@ -85,6 +86,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	case d == nil && p.Held:
 		return "is kept stopped on a host that is not drained"
 	case d == nil, ended:
+	case w.isBlockedByReplica(v, vm):
 	case staysOnHost(vm):
 		if d.StopLocal && vm.Run && !p.Held {
 			return "is not stopped on its host, which is drained"
@@ -96,6 +98,25 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", p.Node, e.Verdicts)
 	}
 	return ""
+}
+
+// isBlockedByReplica reports whether the drain tells its user that a broken replica blocks a VM, and is right.
+func (w *env) isBlockedByReplica(v *cluster.State, vm *logv1.VM) bool {
+	n, host := &w.Newest, v.Node(vm.Placement.NodeId)
+	if host.Drain.Done || !isHealthy(n, vm) {
+		return false
+	}
+
+	for _, move := range v.DrainMoves(false, host) {
+		if move.Vm != vm.Name || move.Step != logv1.DrainStep_DRAIN_STEP_BLOCKED {
+			continue
+		}
+		return slices.ContainsFunc(otherReplicas(n, vm), func(other *logv1.VM) bool {
+			cannotRestart := other.RestartWhenBuilt && other.Status.GetBuildMessage() != ""
+			return other.Name == move.AwaitedReplica && (isMissing(n, other) || cannotRestart)
+		})
+	}
+	return false
 }
 
 // hasRoomElsewhere reports whether another usable host has the volumes, labels, CPUs and memory for a VM.

@@ -125,7 +125,7 @@ func (ck *eventsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change
 			is, _ := c.Record.(*logv1.VM)
 			name, missing = was.Name, missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
 				return e.Vm == was.Name && e.VmUid == was.Uid &&
-					(e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || was.StandInFor != "" || e.Principal != "" && e.Principal == was.DeletedBy)
+					(e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
 			})
 		case *logv1.Node:
 			is, _ := c.Record.(*logv1.Node)

@@ -151,7 +151,7 @@ func (e ordersEntry) wrongInVM(was, is *logv1.VM) string {
 	deletion, _ := op.(*logv1.DeleteVMOp)
 	switch isDeleted := is.GetUid() != was.Uid || is.Deleting; {
 	case isDeleted != (was.Deleting || deletion != nil):
-		return nameIf("the deletion", !isDeleted || !was.Spec.DeleteAfterEnd && was.StandInFor == "")
+		return nameIf("the deletion", !isDeleted || !was.Spec.DeleteAfterEnd)
 	case is.GetUid() != was.Uid:
 		return ""
 	case is.KeepDisks != (was.KeepDisks || !was.Deleting && deletion.GetKeepDisks()):

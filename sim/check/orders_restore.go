@@ -21,7 +21,7 @@ func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
 func ordersOf(record proto.Message) proto.Message {
 	switch r := record.(type) {
 	case *logv1.VM:
-		if r.Deleting || r.StandInFor != "" { // the VM may be gone at once
+		if r.Deleting { // the VM may be gone at once
 			return nil
 		}
 		return &logv1.VM{

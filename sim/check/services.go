@@ -19,7 +19,7 @@ const (
 	ServiceKeepsAddress = "a service keeps its own address"
 	OnlyHealthyReplicas = "a service leads to healthy replicas"
 	WithdrawnBeforeStop = "a replica is withdrawn before it stops"
-	KeepsLastReplica    = "a drain keeps the last healthy replica"
+	OneReplicaAtATime   = "a drain stops one replica at a time"
 )
 
 const serving = logv1.ReplicaState_REPLICA_STATE_SERVING
@@ -86,9 +86,7 @@ func (ck *servicesChecker) onEntry(world.EntryApplied) {
 			}
 		}
 		ck.noteStops(vm.Uid)
-		wasStopping := c.Old.GetPlacement().GetLeaving() || c.Old.GetPlacement().GetHeld() // --stop-local waits for no stand-in
-		if p := vm.Placement; p.GetLeaving() && !wasStopping && !p.Evacuated && !p.UnlessRun &&
-			vm.Migration.GetState() != logv1.MigrationState_MIGRATION_STATE_LEAVING {
+		if isStoppedByDrain(c.Old, vm) {
 			ck.checkDrained(vm)
 		}
 	}
@@ -131,23 +129,49 @@ func isHealthy(n *newest.State, vm *logv1.VM) bool {
 	return vm.Run && vm.Placement != nil && vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(n.Nodes[vm.Placement.NodeId])
 }
 
-// isLastReplica reports whether a VM is the only healthy replica that no drain has ordered to stop.
-func isLastReplica(n *newest.State, vm *logv1.VM) bool {
-	stays := func(o *logv1.VM) bool { return isHealthy(n, o) && !o.Placement.Leaving && !o.Placement.Held }
-	return isHealthy(n, vm) && !slices.ContainsFunc(otherReplicas(n, vm), stays)
-}
-
-// HasStandIn reports whether a drain has created a VM in place of another.
-func HasStandIn(n *newest.State, vm *logv1.VM) bool {
-	return slices.ContainsFunc(otherReplicas(n, vm), func(o *logv1.VM) bool { return o.StandInFor == vm.Name })
-}
-
-func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
-	s := vm.Spec
-	canHaveStandIn := len(s.NetworkInterfaces()) > 0 && len(s.Volumes)+len(s.AttachedShares()) == 0 && vm.StandInFor == ""
-	if isLastReplica(&ck.Newest, vm) && vm.Status.Replica == serving && canHaveStandIn {
-		ck.FailRun(KeepsLastReplica, "index %d: %s leaves %s, and no other replica of %s is healthy", ck.Newest.Index, vm.Name, vm.Placement.Node, s.Service)
+// isMissing reports whether a replica that should run is unhealthy, or on its way to another host.
+func isMissing(n *newest.State, vm *logv1.VM) bool {
+	isStopped := !vm.Run || vm.Placement.GetHeld() || vm.FinishedRun == vm.RunGeneration
+	if isStopped || vm.Paused {
+		return false
 	}
+	return !isHealthy(n, vm) || vm.Placement.Leaving
+}
+
+// isStoppedByDrain reports whether a change of a VM is a drain's order to leave, or to stop on its host.
+func isStoppedByDrain(old, vm *logv1.VM) bool {
+	was, is := old.GetPlacement(), vm.Placement
+	if is == nil || was.GetLeaving() || was.GetHeld() {
+		return false
+	}
+	hasOtherCause := is.Evacuated || is.UnlessRun || vm.Migration.GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
+	return is.Held || (is.Leaving && !hasOtherCause)
+}
+
+// checkDrained checks that a drain stops a healthy replica only while no other one is missing, on any host.
+func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
+	n := &ck.Newest
+	if !isHealthy(n, vm) {
+		return
+	}
+
+	for _, other := range otherReplicas(n, vm) {
+		// Nobody waits for a held replica, so the same entry may go on to restart the next one.
+		leavesNext := vm.Placement.Held && ck.isJustStopped(other) && isHealthy(n, other)
+		if isMissing(n, other) && !leavesNext {
+			ck.FailRun(OneReplicaAtATime, "index %d: %s is stopped on %s, and %s is not in service", n.Index, vm.Name, vm.Placement.Node, other.Name)
+		}
+	}
+}
+
+// isJustStopped reports whether a drain has stopped a VM in the newest entry.
+func (ck *servicesChecker) isJustStopped(vm *logv1.VM) bool {
+	for _, c := range ck.Newest.ChangedVMs {
+		if c.Name == vm.Name {
+			return isStoppedByDrain(c.Old, vm)
+		}
+	}
+	return false
 }
 
 func (ck *servicesChecker) onObserved(e world.HostObserved) {
@@ -218,10 +242,6 @@ func serviceMismatches(w *world.World, m *world.Machine) (why []string) {
 				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}", m.Name, vm.Spec.Service, chosen, vm.Name, a.Address, vm.Status))
 			}
 		}
-		standsIn, of := vm.StandInFor != "" && !vm.Deleting, w.Newest.VMs[vm.StandInFor] // the checker "convergence" judges deletions
-		if standsIn && (of == nil || isHealthy(&w.Newest, of) && !w.Newest.Nodes[of.Placement.NodeId].Cordoned) {
-			why = append(why, vm.Name+" still stands in for "+vm.StandInFor)
-		}
 	}
 	return why
 }
@@ -236,7 +256,7 @@ func crowding(n *newest.State, vm *logv1.VM, host *logv1.Node) (sum float64) {
 		if state := o.Migration.GetState(); state != 0 && state <= logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			p = o.Migration.Other
 		}
-		if p == nil || p.Leaving || !o.Run || o.FinishedRun == o.RunGeneration || o.StandInFor != "" {
+		if p == nil || p.Leaving || !o.Run || o.FinishedRun == o.RunGeneration {
 			continue
 		}
 		if p.NodeId == host.Id {

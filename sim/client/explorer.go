@@ -209,7 +209,6 @@ func NewOperation(op proto.Message) *Operation {
 // operations have no sequential model.
 func IsExplored(name string) bool {
 	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-") ||
-		strings.Contains(name, "-standin-") ||
 		strings.HasPrefix(name, copiedPrefix)
 }
 

@@ -224,9 +224,6 @@ func drillFailover(w *env, r *rand.Rand) {
 	if len(hosts) == 0 {
 		return
 	}
-	w.RunUntil(time.Minute, func() bool { // a stand-in is deleted once its replica serves, which no forecast includes
-		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool { return vm.StandInFor != "" })
-	})
 	m := chance.Pick(r, hosts...)
 	if i := slices.IndexFunc(hosts, func(m *world.Machine) bool { return len(w.copiedVMs(m)) > 0 }); i >= 0 && r.IntN(4) > 0 {
 		m = hosts[i]
@@ -431,11 +428,8 @@ func drillDrain(w *env, r *rand.Rand) {
 		vm := n.VMs[move.Vm]
 		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
 		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
-		if first && !leaves && strings.HasSuffix(move.Message, "the VM is the last healthy replica, so a temporary one starts first") {
-			w.expect(drainAsPlanned, time.Minute, "no stand-in starts for "+vm.Name, func() bool { return check.HasStandIn(n, vm) })
-			break
-		}
-		if first && strings.Contains(move.Message, "the last healthy replica, and runs until") && !leaves && !vm.Placement.Held {
+		waits := move.AwaitedReplica != "" && !leaves && !vm.Placement.Held
+		if first && waits {
 			break
 		}
 		if first && (leaves != next || move.Step == logv1.DrainStep_DRAIN_STEP_STOPPING && !vm.Placement.Held) {

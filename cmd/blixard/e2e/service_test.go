@@ -55,7 +55,7 @@ func (o *overlay) servesDuring(what string, ask func() error, change func()) {
 
 func isInService(vm *logv1.VM, _ string) bool { return network.InService(vm) }
 
-// A guest can't move live between these hosts, so the drain needs a stand-in.
+// A guest can't move live between these hosts, so a drain restarts the replicas.
 func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -83,20 +83,37 @@ func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {
 		o.Await("web-2", bootTimeout, "is in service", isInService)
 	}
 	o.servesDuring("a restart", ask, restart)
-	o.servesDuring("a deletion", ask, func() { o.Must("vm", "delete", "web-1") })
-	o.servesDuring("a drain", ask, func() {
-		t.Log(o.Must("node", "drain", o.HostOf("web-2").Name, "--timeout", "5m"))
-		o.Eventually(bootTimeout, "the stand-in is deleted", func() error {
-			if list := o.Must("ps", "-aq"); list != "web-2\n" {
-				time.Sleep(time.Second)
-				return errors.New(list)
+
+	// The first drain brings both replicas to one host, so the second must restart them in turn.
+	for _, what := range []string{"the drain of one replica", "the drain of both replicas"} {
+		host := o.HostOf("web-2").Name
+		o.servesDuring(what, ask, func() {
+			output := o.Must("node", "drain", host, "--dry-run")
+			if !strings.Contains(output, "would be stopped, and started on") {
+				t.Errorf("the plan announces no restart:\n%s", output)
 			}
-			return nil
+			t.Log(output, o.Must("node", "drain", host, "--timeout", "5m"))
+			if !o.hasReplicaInService("web-1", "web-2") {
+				t.Error("the drain has restarted both replicas together")
+			}
+			o.Await("web-1", bootTimeout, "is in service", isInService)
+			o.Await("web-2", bootTimeout, "is in service", isInService)
 		})
-	})
-	if keepsAddresses("web-2"); !strings.Contains(o.Must("events"), "VMStandsIn") {
-		t.Error("the drain has started no stand-in")
+		o.Must("node", "uncordon", host)
 	}
+
+	o.servesDuring("a deletion", ask, func() { o.Must("vm", "delete", "web-1") })
+	keepsAddresses("web-2")
+	if plan := o.Must("node", "drain", o.HostOf("web-2").Name, "--dry-run"); !strings.Contains(plan, "so it is interrupted") {
+		t.Errorf("the plan for the only replica announces no interruption:\n%s", plan)
+	}
+}
+
+func (o *overlay) hasReplicaInService(names ...string) bool {
+	return slices.ContainsFunc(names, func(name string) bool {
+		vm, _ := o.VM(name)
+		return network.InService(vm)
+	})
 }
 
 // echoSlowly keeps a connection to an echo server open for a while before it uses it.

@@ -163,6 +163,8 @@ const (
 	DrainStep_DRAIN_STEP_STOPPING DrainStep = 5
 	// The VM stays on its host, and is stopped.
 	DrainStep_DRAIN_STEP_STOPPED DrainStep = 6
+	// The VM keeps running until a broken replica of its service is repaired, stopped or deleted.
+	DrainStep_DRAIN_STEP_BLOCKED DrainStep = 7
 )
 
 // Enum value maps for DrainStep.
@@ -175,6 +177,7 @@ var (
 		4: "DRAIN_STEP_STAYS",
 		5: "DRAIN_STEP_STOPPING",
 		6: "DRAIN_STEP_STOPPED",
+		7: "DRAIN_STEP_BLOCKED",
 	}
 	DrainStep_value = map[string]int32{
 		"DRAIN_STEP_UNSPECIFIED": 0,
@@ -184,6 +187,7 @@ var (
 		"DRAIN_STEP_STAYS":       4,
 		"DRAIN_STEP_STOPPING":    5,
 		"DRAIN_STEP_STOPPED":     6,
+		"DRAIN_STEP_BLOCKED":     7,
 	}
 )
 
@@ -899,9 +903,11 @@ type DrainMove struct {
 	// The node to which the VM moves; empty: none yet.
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
 	// A sentence for people.
-	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	// The replica that must be in service before the drain stops this VM; empty: none.
+	AwaitedReplica string `protobuf:"bytes,6,opt,name=awaited_replica,json=awaitedReplica,proto3" json:"awaited_replica,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DrainMove) Reset() {
@@ -965,6 +971,13 @@ func (x *DrainMove) GetTarget() string {
 func (x *DrainMove) GetMessage() string {
 	if x != nil {
 		return x.Message
+	}
+	return ""
+}
+
+func (x *DrainMove) GetAwaitedReplica() string {
+	if x != nil {
+		return x.AwaitedReplica
 	}
 	return ""
 }
@@ -2513,13 +2526,14 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\apercent\x18\x03 \x01(\rR\apercent\x12\x16\n" +
 	"\x06moving\x18\x04 \x01(\bR\x06moving\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"\x8c\x01\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"\xb5\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12)\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x15.blixard.v1.DrainStepR\x04step\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
 	"\x06target\x18\x04 \x01(\tR\x06target\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"g\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\x12'\n" +
+	"\x0fawaited_replica\x18\x06 \x01(\tR\x0eawaitedReplica\"g\n" +
 	"\rNodeResources\x12\x14\n" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -2663,7 +2677,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NETWORK_MODE_NONE\x10\x01\x12\x19\n" +
 	"\x15NETWORK_MODE_ROOTLESS\x10\x02\x12\x15\n" +
-	"\x11NETWORK_MODE_ROOT\x10\x03*\xb0\x01\n" +
+	"\x11NETWORK_MODE_ROOT\x10\x03*\xc8\x01\n" +
 	"\tDrainStep\x12\x1a\n" +
 	"\x16DRAIN_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11DRAIN_STEP_MOVING\x10\x01\x12\x13\n" +
@@ -2671,7 +2685,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10DRAIN_STEP_WAITS\x10\x03\x12\x14\n" +
 	"\x10DRAIN_STEP_STAYS\x10\x04\x12\x17\n" +
 	"\x13DRAIN_STEP_STOPPING\x10\x05\x12\x16\n" +
-	"\x12DRAIN_STEP_STOPPED\x10\x06*\xca\x01\n" +
+	"\x12DRAIN_STEP_STOPPED\x10\x06\x12\x16\n" +
+	"\x12DRAIN_STEP_BLOCKED\x10\a*\xca\x01\n" +
 	"\vLossOutcome\x12\x1c\n" +
 	"\x18LOSS_OUTCOME_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15LOSS_OUTCOME_RESTARTS\x10\x01\x12\x1f\n" +

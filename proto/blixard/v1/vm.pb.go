@@ -686,9 +686,7 @@ type VMStatus struct {
 	// The VM has ended by itself, and its restart policy does not start it again.
 	Finished bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
 	// The VM is a healthy replica of its service, and no stop or restart is ordered.
-	InService bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
-	// The name of the replica for which a drain has created this VM. The cluster deletes the VM afterwards.
-	StandInFor    string `protobuf:"bytes,71,opt,name=stand_in_for,json=standInFor,proto3" json:"stand_in_for,omitempty"`
+	InService     bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -952,13 +950,6 @@ func (x *VMStatus) GetInService() bool {
 		return x.InService
 	}
 	return false
-}
-
-func (x *VMStatus) GetStandInFor() string {
-	if x != nil {
-		return x.StandInFor
-	}
-	return ""
 }
 
 // VMFailure is an end that the user did not ask for, or a start that failed.
@@ -4201,7 +4192,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xa1\v\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xff\n" +
+	"\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4246,9 +4238,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12\x1a\n" +
 	"\bfinished\x18) \x01(\bR\bfinished\x12\x1d\n" +
 	"\n" +
-	"in_service\x18F \x01(\bR\tinService\x12 \n" +
-	"\fstand_in_for\x18G \x01(\tR\n" +
-	"standInForB\f\n" +
+	"in_service\x18F \x01(\bR\tinServiceB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\xb3\x01\n" +

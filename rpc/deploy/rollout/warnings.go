@@ -63,7 +63,7 @@ func (p *Plan) warnOfSharing(c *Change) {
 	}
 	label := path.Base(cmp.Or(c.Spec.Service, c.Name))
 	for _, vm := range p.cluster.VMs {
-		if vm.Name != label && path.Base(vm.Spec.Service) != label || vm.Status.GetStandInFor() != "" || IsMember(vm, p.Project.Name) || vm == c.Before {
+		if vm.Name != label && path.Base(vm.Spec.Service) != label || IsMember(vm, p.Project.Name) || vm == c.Before {
 			continue
 		}
 		if vm.Spec.Service == c.Spec.Service && !slices.Contains([]string{"", old.GetService()}, c.Spec.Service) {

@@ -32,6 +32,7 @@ const steps: Record<number, State> = {
   [DrainStep.NEXT]: { text: "Will move", tone: "idle" },
   [DrainStep.MOVING]: { text: "Moving", tone: "busy" },
   [DrainStep.WAITS]: { text: "Waits for a host", tone: "warn" },
+  [DrainStep.BLOCKED]: { text: "Blocked by a replica", tone: "warn" },
   [DrainStep.STAYS]: { text: "Stays here", tone: "warn" },
   [DrainStep.STOPPING]: { text: "Stops here", tone: "warn" },
   [DrainStep.STOPPED]: { text: "Stopped here", tone: "idle" },

@@ -175,10 +175,12 @@ func pollDrain(s *session.Session, name string, d *drainState) {
 }
 
 // isFinalStep reports whether a drain takes no further action for a VM. A VM that fits on no other
-// host moves only after another change in the cluster, so the command doesn't wait for it.
+// host, or that a broken replica blocks, moves only after another change in the cluster, so the command
+// doesn't wait for it.
 func isFinalStep(s blixardv1.DrainStep) bool {
 	switch s {
-	case blixardv1.DrainStep_DRAIN_STEP_STAYS, blixardv1.DrainStep_DRAIN_STEP_STOPPED, blixardv1.DrainStep_DRAIN_STEP_WAITS:
+	case blixardv1.DrainStep_DRAIN_STEP_STAYS, blixardv1.DrainStep_DRAIN_STEP_STOPPED,
+		blixardv1.DrainStep_DRAIN_STEP_WAITS, blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
 		return true
 	}
 	return false
@@ -191,7 +193,8 @@ func drainText(n *blixardv1.Node) string {
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
 		byStep[m.GetStep()] = append(byStep[m.GetStep()], m.GetVm())
 		switch m.GetStep() {
-		case blixardv1.DrainStep_DRAIN_STEP_MOVING, blixardv1.DrainStep_DRAIN_STEP_NEXT, blixardv1.DrainStep_DRAIN_STEP_WAITS:
+		case blixardv1.DrainStep_DRAIN_STEP_MOVING, blixardv1.DrainStep_DRAIN_STEP_NEXT,
+			blixardv1.DrainStep_DRAIN_STEP_WAITS, blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
 			remaining++
 		}
 	}
@@ -211,6 +214,9 @@ func drainText(n *blixardv1.Node) string {
 			text += "; " + w.word + " " + abbreviateNames(names)
 		}
 	}
+	if awaited := awaitedReplicas(n); len(awaited) > 0 {
+		text += "; waiting for the health of " + abbreviateNames(awaited)
+	}
 	var copying []string
 	for _, c := range n.GetStatus().GetDrain().GetCopies() {
 		switch {
@@ -227,6 +233,18 @@ func drainText(n *blixardv1.Node) string {
 		text += "; waiting for the copies of " + abbreviateNames(copying)
 	}
 	return text
+}
+
+// awaitedReplicas returns the sorted names of the replicas that a drain waits for.
+func awaitedReplicas(n *blixardv1.Node) []string {
+	var names []string
+	for _, m := range n.GetStatus().GetDrain().GetMoves() {
+		if m.GetAwaitedReplica() != "" {
+			names = append(names, m.GetAwaitedReplica())
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // abbreviateNames lists the first few names and counts the rest.
@@ -258,17 +276,29 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 
 // checkDrained returns an error with the VMs that a drain has left running.
 func checkDrained(n *blixardv1.Node) error {
-	var stay, wait, why []string
+	var stay, wait, why, blocked []string
+	var broken string
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
 		switch m.GetStep() {
 		case blixardv1.DrainStep_DRAIN_STEP_STAYS:
 			stay = append(stay, m.GetVm())
+		case blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
+			blocked = append(blocked, m.GetVm())
+			broken = cmp.Or(broken, m.GetAwaitedReplica())
 		case blixardv1.DrainStep_DRAIN_STEP_WAITS:
 			wait = append(wait, m.GetVm())
 			why = append(why, m.GetVm()+": "+m.GetMessage())
 		}
 	}
 	name := n.GetName()
+	if len(blocked) > 0 {
+		return &failure.Failure{
+			Code: failure.ExitPartial,
+			What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(slices.Concat(blocked, wait, stay))),
+			Why:  fmt.Sprintf("the drain stops %s only while the other replicas of its service are healthy, and %s is broken", blocked[0], broken),
+			Next: fmt.Sprintf("repair the replica ('blixard vm explain %[1]s'), or run 'blixard vm stop %[1]s': the drain then continues automatically", broken),
+		}
+	}
 	if len(wait) > 0 {
 		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(append(wait, stay...))),
 			Why:  "no other host can run " + abbreviateNames(wait) + " now (" + why[0] + ")",

@@ -160,6 +160,8 @@ const (
 	DrainStep_DRAIN_STEP_STOPPING DrainStep = 5
 	// The VM is bound to its host, and is stopped.
 	DrainStep_DRAIN_STEP_STOPPED DrainStep = 6
+	// The VM keeps running until a broken replica of its service is repaired, stopped or deleted.
+	DrainStep_DRAIN_STEP_BLOCKED DrainStep = 7
 )
 
 // Enum value maps for DrainStep.
@@ -172,6 +174,7 @@ var (
 		4: "DRAIN_STEP_STAYS",
 		5: "DRAIN_STEP_STOPPING",
 		6: "DRAIN_STEP_STOPPED",
+		7: "DRAIN_STEP_BLOCKED",
 	}
 	DrainStep_value = map[string]int32{
 		"DRAIN_STEP_UNSPECIFIED": 0,
@@ -181,6 +184,7 @@ var (
 		"DRAIN_STEP_STAYS":       4,
 		"DRAIN_STEP_STOPPING":    5,
 		"DRAIN_STEP_STOPPED":     6,
+		"DRAIN_STEP_BLOCKED":     7,
 	}
 )
 
@@ -1541,9 +1545,11 @@ type DrainMove struct {
 	// An explanation for people.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// The node that is drained.
-	From          string `protobuf:"bytes,70,opt,name=from,proto3" json:"from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	From string `protobuf:"bytes,70,opt,name=from,proto3" json:"from,omitempty"`
+	// The replica that must be in service before the drain stops this VM; empty: none.
+	AwaitedReplica string `protobuf:"bytes,5,opt,name=awaited_replica,json=awaitedReplica,proto3" json:"awaited_replica,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DrainMove) Reset() {
@@ -1607,6 +1613,13 @@ func (x *DrainMove) GetMessage() string {
 func (x *DrainMove) GetFrom() string {
 	if x != nil {
 		return x.From
+	}
+	return ""
+}
+
+func (x *DrainMove) GetAwaitedReplica() string {
+	if x != nil {
+		return x.AwaitedReplica
 	}
 	return ""
 }
@@ -1754,13 +1767,14 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"start_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x14\n" +
 	"\x05moved\x18\x04 \x01(\rR\x05moved\x12\x12\n" +
 	"\x04done\x18\x05 \x01(\bR\x04done\x12\x14\n" +
-	"\x05begun\x18d \x01(\x04R\x05begun\"\x8c\x01\n" +
+	"\x05begun\x18d \x01(\x04R\x05begun\"\xb5\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12-\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x19.blixard.log.v1.DrainStepR\x04step\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
-	"\x04from\x18F \x01(\tR\x04from*\x8b\x01\n" +
+	"\x04from\x18F \x01(\tR\x04from\x12'\n" +
+	"\x0fawaited_replica\x18\x05 \x01(\tR\x0eawaitedReplica*\x8b\x01\n" +
 	"\n" +
 	"EpochState\x12\x1b\n" +
 	"\x17EPOCH_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -1773,7 +1787,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x14SERVER_STATE_JOINING\x10\x01\x12\x18\n" +
 	"\x14SERVER_STATE_LEARNER\x10\x02\x12\x16\n" +
 	"\x12SERVER_STATE_VOTER\x10\x03\x12\x18\n" +
-	"\x14SERVER_STATE_LEAVING\x10\x04*\xb0\x01\n" +
+	"\x14SERVER_STATE_LEAVING\x10\x04*\xc8\x01\n" +
 	"\tDrainStep\x12\x1a\n" +
 	"\x16DRAIN_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11DRAIN_STEP_MOVING\x10\x01\x12\x13\n" +
@@ -1781,7 +1795,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x10DRAIN_STEP_WAITS\x10\x03\x12\x14\n" +
 	"\x10DRAIN_STEP_STAYS\x10\x04\x12\x17\n" +
 	"\x13DRAIN_STEP_STOPPING\x10\x05\x12\x16\n" +
-	"\x12DRAIN_STEP_STOPPED\x10\x06B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x12DRAIN_STEP_STOPPED\x10\x06\x12\x16\n" +
+	"\x12DRAIN_STEP_BLOCKED\x10\aB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_node_proto_rawDescOnce sync.Once

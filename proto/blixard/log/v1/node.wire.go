@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4725) + uint(4725-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4790) + uint(4790-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) SizeWire() (n int) {
 	if x == nil {
@@ -1926,6 +1926,9 @@ func (x *DrainMove) SizeWire() (n int) {
 	if len(x.Message) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Message))
 	}
+	if len(x.AwaitedReplica) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.AwaitedReplica))
+	}
 	if len(x.From) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.From))
 	}
@@ -1941,6 +1944,10 @@ func (x *DrainMove) WriteWire(b []byte, i int) int {
 	if len(x.From) > 0 {
 		i = wire.PutString(b, i, x.From)
 		i = wire.PutVarint(b, i, 562)
+	}
+	if len(x.AwaitedReplica) > 0 {
+		i = wire.PutString(b, i, x.AwaitedReplica)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if len(x.Message) > 0 {
 		i = wire.PutString(b, i, x.Message)
@@ -1974,6 +1981,8 @@ func (x *DrainMove) ReadWire(r wire.Reader) {
 			x.Message = r.Text()
 		case 562:
 			x.From = r.Text()
+		case 42:
+			x.AwaitedReplica = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -1985,12 +1994,13 @@ func (x *DrainMove) ShallowCopy() *DrainMove {
 		return nil
 	}
 	return &DrainMove{
-		Vm:            x.Vm,
-		Step:          x.Step,
-		Node:          x.Node,
-		Message:       x.Message,
-		From:          x.From,
-		unknownFields: wire.CloneList(x.unknownFields),
+		Vm:             x.Vm,
+		Step:           x.Step,
+		Node:           x.Node,
+		Message:        x.Message,
+		AwaitedReplica: x.AwaitedReplica,
+		From:           x.From,
+		unknownFields:  wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -2009,6 +2019,7 @@ func (x *DrainMove) EqualTo(y *DrainMove) bool {
 		x.Step == y.Step &&
 		x.Node == y.Node &&
 		x.Message == y.Message &&
+		x.AwaitedReplica == y.AwaitedReplica &&
 		x.From == y.From &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

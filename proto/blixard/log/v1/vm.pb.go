@@ -2033,9 +2033,7 @@ type VM struct {
 	// The VM is stopped or has finished, and no instance can run. See package record.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
-	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
-	// The name of the replica for which a drain has created this VM.
-	StandInFor    string `protobuf:"bytes,710,opt,name=stand_in_for,json=standInFor,proto3" json:"stand_in_for,omitempty"`
+	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2390,13 +2388,6 @@ func (x *VM) GetPowerOrder() *PowerOrder {
 		return x.PowerOrder
 	}
 	return nil
-}
-
-func (x *VM) GetStandInFor() string {
-	if x != nil {
-		return x.StandInFor
-	}
-	return ""
 }
 
 // PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
@@ -3433,7 +3424,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xf5\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd2\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3486,9 +3477,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12!\n" +
 	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrder\x12!\n" +
-	"\fstand_in_for\x18\xc6\x05 \x01(\tR\n" +
-	"standInForJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"powerOrderJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +
 	"PowerOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +

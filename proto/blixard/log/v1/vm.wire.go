@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9732) + uint(9732-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9697) + uint(9697-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -2054,9 +2054,6 @@ func (x *VM) SizeWire() (n int) {
 	if x.PowerOrder != nil {
 		n += 2 + protowire.SizeBytes(x.PowerOrder.SizeWire())
 	}
-	if len(x.StandInFor) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.StandInFor))
-	}
 	if x.KeepDisks {
 		n += 2 + 1
 	}
@@ -2072,10 +2069,6 @@ func (x *VM) WriteWire(b []byte, i int) int {
 	if x.KeepDisks {
 		i = wire.PutBool(b, i, x.KeepDisks)
 		i = wire.PutVarint(b, i, 5760)
-	}
-	if len(x.StandInFor) > 0 {
-		i = wire.PutString(b, i, x.StandInFor)
-		i = wire.PutVarint(b, i, 5682)
 	}
 	if x.PowerOrder != nil {
 		{
@@ -2457,8 +2450,6 @@ func (x *VM) ReadWire(r wire.Reader) {
 		case 3282:
 			r.Require(x.PowerOrder == nil)
 			x.PowerOrder = wire.ReadInto(new(PowerOrder), r.Nested())
-		case 5682:
-			x.StandInFor = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -2515,7 +2506,6 @@ func (x *VM) ShallowCopy() *VM {
 		CopyNodes:          wire.CloneList(x.CopyNodes),
 		DeletedBy:          x.DeletedBy,
 		PowerOrder:         x.PowerOrder,
-		StandInFor:         x.StandInFor,
 		KeepDisks:          x.KeepDisks,
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
@@ -2655,7 +2645,6 @@ func (x *VM) EqualTo(y *VM) bool {
 		x.Deallocated == y.Deallocated &&
 		x.DeletedBy == y.DeletedBy &&
 		x.PowerOrder.EqualTo(y.PowerOrder) &&
-		x.StandInFor == y.StandInFor &&
 		x.KeepDisks == y.KeepDisks &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

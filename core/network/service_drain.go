@@ -1,0 +1,88 @@
+package network
+
+import (
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A drain stops a healthy replica only while all other replicas that should run are in service. A replica is out of
+// service from its order to leave until it is healthy on its next host. So replicas restart one at a time, however
+// many hosts are drained, and no record has to store whose turn it is.
+
+// AwaitedReplica returns a replica that must be in service before a drain stops vm, or nil. A broken one is
+// preferred, because it needs the user. others are the other replicas, from State.Shown.
+func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
+	// The service loses nothing with such a replica, and two of them would wait for each other.
+	if !MayServe(vm) {
+		return nil
+	}
+
+	var awaited *logv1.VM
+	for _, other := range others {
+		if !shouldServe(other) || InService(other) {
+			continue
+		}
+		if IsBroken(other) {
+			return other
+		}
+		if awaited == nil {
+			awaited = other
+		}
+	}
+	return awaited
+}
+
+// MayServe reports whether a VM is a replica that was healthy at its last report. Unlike InService, it includes a
+// guest whose restart is still to come, and one whose host has returned and has not reported it yet.
+func MayServe(vm *logv1.VM) bool {
+	return replicaStateOf(vm) > down && vm.Status.GetReplica() >= portless
+}
+
+// shouldServe reports whether a replica is neither finished, nor stopped or paused on purpose.
+func shouldServe(vm *logv1.VM) bool {
+	isSuspended := vm.Paused || vm.Placement.GetHeld()
+	return vm.Run && !isSuspended && !record.HasFinished(vm)
+}
+
+// IsBroken reports whether a replica from AwaitedReplica may never get into service without help.
+func IsBroken(vm *logv1.VM) bool {
+	status := vm.GetStatus()
+	switch {
+	case status.GetPhase() == logv1.Phase_PHASE_UNREACHABLE:
+		return true
+	case vm.Placement.GetLeaving(): // the next host may cure it
+		return false
+	case vm.Placement == nil:
+		return status.GetReason() != released
+	}
+
+	switch status.GetReason() {
+	case bootOverdue, diskFull, diskHung, hostShutdown:
+		return true
+	}
+	hasFailed := status.GetFailures() > 0 || status.GetBuildMessage() != ""
+	return hasFailed || replicaStateOf(vm) == down
+}
+
+// The reasons of a status that IsBroken distinguishes.
+const (
+	released     = "Released"     // the cluster has not looked for the next host yet
+	bootOverdue  = "BootOverdue"  // vmm.BootOverdue
+	diskFull     = "DiskFull"     // the guest is paused until its host has space
+	diskHung     = "DiskHung"     // the disk of the host does not respond
+	hostShutdown = "HostShutdown" // vmm.HostShutdown
+)
+
+// StoppedReplicas has the replicas that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
+type StoppedReplicas map[string]bool
+
+// Apply replaces the stopped ones among replicas with records that have those orders, and returns the list.
+func (s StoppedReplicas) Apply(replicas []*logv1.VM) []*logv1.VM {
+	for i, r := range replicas {
+		if leaves, ok := s[r.Name]; ok {
+			replicas[i] = logv1.Clone(r)
+			replicas[i].Placement.Leaving, replicas[i].Placement.Held = leaves, !leaves
+		}
+	}
+	return replicas
+}

@@ -23,14 +23,15 @@ type leader struct {
 	hosts               map[uint64]*hostView
 	changedHosts        map[uint64]struct{} // hosts whose record changed in this step
 	confProposedAt      int64               // last proposal of a configuration change
-	repairsCheckedAt    int64
-	choreProposedAt     int64            // last proposal of a PlaceOp or CollectOp
-	settleCheckedAt     int64            // last check whether the wait after a restore is over
-	levelProposedAt     map[uint64]int64 // by node id
-	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
-	dueMigrations       []string         // names of the VMs for the next advanceMigrations
-	pushedTable         uint64           // Meta.network_revision at the start of the last push of the table
-	pushedHost          uint64           // the last node of an unfinished push, or 0
+	replannedAt         int64               // last call of replan
+	replanCursor        []byte              // see State.NeedsReplan
+	choreProposedAt     int64               // last proposal of a PlaceOp or CollectOp
+	settleCheckedAt     int64               // last check whether the wait after a restore is over
+	levelProposedAt     map[uint64]int64    // by node id
+	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
+	dueMigrations       []string            // names of the VMs for the next advanceMigrations
+	pushedTable         uint64              // Meta.network_revision at the start of the last push of the table
+	pushedHost          uint64              // the last node of an unfinished push, or 0
 	nextTablePushAt     int64
 	routedEverywhere    uint64 // the revision of the table that all routers had at the last tick
 
@@ -174,11 +175,8 @@ func (l *leader) tick() {
 	l.reconcileConfig(servers)
 	l.maybeSettle()
 	l.recordLevel(l.id.ID, l.cfg.Level)
-	if l.now.Boot-l.repairsCheckedAt >= second {
-		l.repairsCheckedAt = l.now.Boot
-		if op := l.state.DueRepairs(l.loggedTime()); op != nil {
-			l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
-		}
+	if l.now.Boot-l.replannedAt >= second {
+		l.replan()
 	}
 	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 	last, _ := l.log.LastIndex()
@@ -190,6 +188,21 @@ func (l *leader) tick() {
 		} else {
 			l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
 		}
+	}
+}
+
+// replan looks at the waiting work again, and proposes an entry if some of it can proceed. A later call
+// repeats a lost proposal.
+func (l *leader) replan() {
+	l.replannedAt = l.now.Boot
+	if op := l.state.DueRepairs(l.loggedTime()); op != nil {
+		l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+	}
+
+	isNeeded, next := l.state.NeedsReplan(l.replanCursor)
+	l.replanCursor = next
+	if isNeeded {
+		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{Replan: true}}})
 	}
 }
 

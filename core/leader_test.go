@@ -314,6 +314,18 @@ func TestIdleLeaderContinuesToPlaceAtEachTick(t *testing.T) {
 	r.expectNone(r.wait(second).tickProposals())
 }
 
+func TestNewLeaderFindsWorkThatNothingHasWoken(t *testing.T) {
+	r := newRig(t)
+	r.addVM("waiting", 150).Placement = nil
+	replan := &logv1.PlaceOp{Replan: true}
+
+	r.expect(r.lead().wait(milli).tickProposals(), replan)
+	r.expectAfter(second, r.tickProposals, replan) // the first proposal may be lost
+
+	r.commit()
+	r.expectNone(r.wait(second).tickProposals())
+}
+
 func TestShorterRenewalCountsOnceTheHostHasIt(t *testing.T) {
 	r := newRig(t).lead()
 	r.answerTo(hostSync())

@@ -213,6 +213,7 @@ func (c *largeCluster) measureHostChanges() {
 	draining.measure("delete-among-drains", 1, func(c *largeCluster, _ int) {
 		c.apply(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
 	})
+	draining.measure("replan-among-drains", 1, func(c *largeCluster, _ int) { c.state.NeedsReplan(nil) })
 	draining.measure("step-of-drains", 1, func(c *largeCluster, _ int) {
 		c.apply(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
 		c.finishPlacing()
@@ -234,8 +235,11 @@ func (c *largeCluster) measureHostChanges() {
 		waiting.create(fmt.Sprint("large", i), cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.MemoryBytes = (40<<10 - i) * blixardv1.MiB })
 	}
 	waiting.state = waiting.state.Freeze()
+	waiting.measure("replan-with-1000-unfit", 1, func(c *largeCluster, _ int) { c.state.NeedsReplan(nil) })
 	waiting.measure("host-change-with-1000-unfit", 1, func(c *largeCluster, _ int) {
-		report := &logv1.HostReportOp{NodeId: c.hosts[0], BootId: "boot", Epoch: 1, Facts: c.state.Node(c.hosts[0]).Host.Facts}
+		facts := logv1.Clone(c.state.Node(c.hosts[0]).Host.Facts)
+		facts.Capacity.DiskMib++
+		report := &logv1.HostReportOp{NodeId: c.hosts[0], BootId: "boot", Epoch: 1, Facts: facts}
 		c.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 		c.finishPlacing()
 	})

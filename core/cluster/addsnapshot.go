@@ -151,6 +151,5 @@ func (tx *tx) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *
 	p.DiskMib = min(p.DiskMib, (image.SizeBytes+1<<20-1)>>20)
 	tx.accountSnapshot(node, p, +1)
 	tx.putRecord(snapshotKey(p.Name), p)
-	tx.retryPending()
 	return p
 }

@@ -214,10 +214,6 @@ func (tx *tx) storeEdit(e *copies.Edit) {
 	}
 	if old.Replication.GetSearching() != v.Replication.GetSearching() {
 		tx.notifyVolumeUsers(v)
-		tx.retryPending()
-	}
-	if tx.retryDrains(); len(e.Events) > 0 || slices.ContainsFunc(ids, func(id uint64) bool { return is[id] < was[id] }) { // a drain waits for copies
-		tx.retryPending()
 	}
 }
 
@@ -243,12 +239,10 @@ func (tx *tx) followCopies(old *logv1.VM) {
 	node := tx.Node(vm.Placement.GetNodeId())
 	if node == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
-		tx.retryPending()
 	}
 	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore ||
 		!slices.Equal(vm.PreparedNodes, old.PreparedNodes) {
 		tx.putRecord(vmKey(vm.Name), vm)
-		tx.retryDrains()
 		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {
 			tx.updateLease(tx.VM(vm.Name), id)
 		}

@@ -310,7 +310,7 @@ func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
 	gone := observationOf(s.VM("db"), vmRunning)
 	gone.Removed = true
 	s.sendReport("ant", gone)
-	s.apply(&logv1.PlaceOp{})
+	s.replan()
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee"), "Restore": nil})
 }
 
@@ -433,9 +433,12 @@ func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 	s := copiesScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
 	s.runHosts()
-	tx := &tx{State: s.Freeze()}
-	tx.meta = clone(tx.meta)
-	tx.dropVolume(tx.Volume("spare"), copyNode(tx.NodeByName("cat")))
+	s.addVM("waiting", statelessSpec(onlyOn("nowhere")))
+
+	tx := s.newTrial()
+	cat := copyNode(tx.NodeByName("cat"))
+	tx.dropVolume(tx.Volume("spare"), cat)
+	tx.putRecord(nodeKey(cat.Id), cat)
 	wantEqual(t, tx.meta.PlaceMore, true)
 }
 

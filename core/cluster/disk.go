@@ -185,7 +185,6 @@ func (tx *tx) loseStranded(n *logv1.Node) {
 		record.LoseDisks(vm, n)
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, record.MissingDisksAdvice(vm, record.MissingDisks(vm))))
-		tx.retryPending()
 	}
 }
 

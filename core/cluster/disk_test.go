@@ -703,8 +703,9 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	s.loseHost("bee")
 	advice := text.DiskChoices.With("web", "directory")
 	s.wantEvent("DiskMissing", "web", "bee-lost", text.DisksLostWithHost.With("bee-lost", advice))
+	s.replan()
 	s.wantStatus("web", vmPending, "DiskMissing", text.DiskMissingWhy.With("directory", text.HostLostPermanently.With("bee-lost"), advice))
-	s.changeFacts("ant", nil)
+	s.apply(&logv1.PlaceOp{Replan: true})
 	s.wantVM("web", fields{"Revision": s.index - 1})
 }
 
@@ -804,6 +805,7 @@ func TestUnreportedDiskIsAwaited(t *testing.T) {
 	s.wantHost("web", "")
 	lost := s.fork()
 	lost.loseHost("ant")
+	lost.replan()
 	lost.wantVM("web", fields{"Status.Reason": "DiskMissing"})
 
 	s.apply(s.bootOf("ant", "boot-ant"))

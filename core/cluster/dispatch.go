@@ -75,6 +75,9 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 	case *logv1.Command_Switch:
 		return tx.switchOver(op.Switch), true
 	case *logv1.Command_Place:
+		if op.Place.GetReplan() {
+			tx.replan()
+		}
 		return nil, true
 	case *logv1.Command_SetHostKey:
 		return tx.setHostKey(op.SetHostKey), true

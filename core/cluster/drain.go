@@ -89,7 +89,6 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	}
 	n.Drain, n.Cordoned = d, true
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.meta.DrainMore = true
 	return nodeResponse(n)
 }
 
@@ -118,7 +117,6 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 		tx.putAssignment(vm, n)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.retryPending()
 	return nodeResponse(n)
 }
 
@@ -127,13 +125,15 @@ func (tx *tx) retryDrains() {
 	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
-// touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or on a host that is being emptied.
+// touchDrains calls retryDrains if a version of a changed record, which may be nil, is a replica or belongs to a host that is being emptied.
 func (tx *tx) touchDrains(record proto.Message) {
 	if tx.idx.DrainedNodes.Len() == 0 {
 		return
 	}
 	var hosts []uint64
 	switch r := record.(type) {
+	case *logv1.Node:
+		hosts = append(hosts, r.Id)
 	case *logv1.VM:
 		hosts = append(hosts, r.Placement.GetNodeId(), r.Migration.GetOther().GetNodeId())
 	case *logv1.ClusterVolume:

@@ -61,7 +61,6 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		tx.putRecord(nodeKey(n.Id), n)
 	}
 	tx.touchCopiesOn(n.Id)
-	tx.retryDrains()
 	return nodeResponse(n)
 }
 

@@ -10,7 +10,7 @@ package cluster
 //	any entry  apply
 //	a user     request, accept, refuse, ignore, addVM, runVM
 //	a host     observe, reportFrom, changeFacts, bootHost
-//	the leader suspect, fence
+//	the leader suspect, fence, replan
 //	check      wantVM, wantNode, wantHost, wantStatus, wantEvent
 //
 // Each entry passes through apply, which checks the rules in invariants_test.go for the first 149
@@ -239,6 +239,20 @@ func commandOf(op proto.Message) *logv1.Command {
 		}
 	}
 	panic(fmt.Sprintf("%T is not an operation", op))
+}
+
+// isReplanDue reports whether the leader would propose a new pass over the waiting work.
+func (s *scene) isReplanDue() bool {
+	isNeeded, _ := s.NeedsReplan(nil)
+	return isNeeded
+}
+
+// replan applies the pass that the leader must propose within a second. Nothing may be due afterwards.
+func (s *scene) replan() {
+	s.t.Helper()
+	wantEqual(s.t, s.isReplanDue(), true)
+	s.apply(&logv1.PlaceOp{Replan: true})
+	wantEqual(s.t, s.isReplanDue(), false)
 }
 
 // setNextTime sets the logged time of the next entry.

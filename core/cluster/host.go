@@ -44,7 +44,6 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
 	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
-	tx.retryPending()
 	return nodeResponse(n)
 }
 
@@ -210,7 +209,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	}
 	if h.RefusedBoot != "" {
 		member.ForgetRefusal(h)
-		tx.retryPending() // VMs may have waited for its lease
+		tx.retryPending() // VMs that have waited for its lease come before new ones
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	switch {
@@ -221,7 +220,6 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	default:
 		tx.addEvent("HostHeard", "", n.Name, text.HostHeard.With())
 	}
-	tx.retryPending() // other hosts need not reach a suspect one
 	return nil
 }
 
@@ -244,7 +242,6 @@ func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 		tx.addEvent("NodeCordoned", "", n.Name, text.NodeCordoned.With())
 	} else {
 		tx.addEvent("NodeUncordoned", "", n.Name, text.NodeUncordoned.With())
-		tx.retryPending()
 	}
 	return nodeResponse(n)
 }

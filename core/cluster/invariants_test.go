@@ -348,20 +348,23 @@ func (s *scene) checkOrders(cmd *logv1.Command) string {
 	return ""
 }
 
-// checkNothingOverlooked checks that another pass over waiting VMs and drains would move no VM.
+// checkNothingOverlooked checks that the leader proposes another pass exactly if that would change a record.
 func (s *scene) checkNothingOverlooked() string {
-	if s.NeedsPlaceOp() || s.idx.PendingVMs.Len()+s.idx.DrainedNodes.Len() == 0 {
+	if s.NeedsPlaceOp() || !s.hasWaitingWork() {
 		return ""
 	}
-	next, why := s.Freeze(), ""
-	next.meta = logv1.Shallow(next.meta)
-	next.lastTx().retryPending()
-	next.Apply(s.index+1, s.term, commandOf(&logv1.PlaceOp{}))
-	next.Events(s.index, func(e *logv1.Event) bool {
-		why = fmt.Sprintf("only another pass leads to %v", e)
-		return false
+	next := s.fork().State
+	next.Apply(s.index+1, s.term, commandOf(&logv1.PlaceOp{Replan: true}))
+	hasEffect := slices.ContainsFunc(next.Changes(), func(c Change) bool {
+		_, isResource := c.Record.(Resource)
+		_, isEvent := c.Record.(*logv1.Event)
+		return isResource || isEvent
 	})
-	return why
+
+	if s.isReplanDue() != hasEffect {
+		return fmt.Sprintf("NeedsReplan is %v, and another pass shows the opposite", !hasEffect)
+	}
+	return ""
 }
 
 // checkIndexes compares all indexes with those of a state that is loaded from the same records.
@@ -410,7 +413,7 @@ func (s *scene) checkQueries() string {
 		}
 		for _, v := range e.Verdicts {
 			waits := record.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !s.meta.PlaceMore && vm.GetMigration().GetOther() == nil
-			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
+			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || (v.Fits && waits && !s.isReplanDue()) || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}
 		}

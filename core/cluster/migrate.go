@@ -378,7 +378,6 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	vm.Migration = m
 	tx.addEvent("VMReleased", vm.Name, node.Name, why)
-	tx.retryPending()
 	if vm.Deleting && vm.Placement == nil {
 		tx.dropVM(vm)
 		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node

@@ -76,7 +76,6 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 		record.ReserveDisk(host, -int64(record.CopyMiB(v, copies.On(v, id).SizeMib)))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-	tx.retryPending()
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
 		tx.forgetVolume(v)
 		return

@@ -142,7 +142,6 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))
 		}
 	}
-	tx.retryPending()
 }
 
 // mayHaveRoot reports whether a host has root, or no host has reported that it lacks root.

@@ -197,6 +197,7 @@ func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
 	x, _ := s.Explain("waits", 0)
 	wantValues(t, x.Verdicts[1].Reasons, text.Sentence(text.HostIsCutOff.With("default")))
 	s.suspect("ant", true)
+	s.replan()
 	wantEqual(t, s.VM("waits").Placement.GetNode(), "bee")
 }
 

@@ -417,7 +417,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	dropOldHolds(vm)
 	tx.addEvent("VMReleased", vm.Name, node.Name, why)
-	tx.retryPending()
+	tx.retryPending() // the VM is down until it has a new host
 	if vm.Deleting && vm.GetMigration().GetOther() == nil {
 		tx.dropVM(vm)
 		return
@@ -459,7 +459,8 @@ func (tx *tx) placePending() {
 		none = tx.placeWaiting(tx.VM(name), none)
 	}
 	if len(names) < tx.retention.PerEntry {
-		tx.meta.PlaceMore, tx.meta.PlaceAfter, tx.meta.PlaceAgain = tx.meta.PlaceAgain, nil, false
+		tx.meta.PlaceMore = false
+		tx.meta.PlaceAfter = nil
 	}
 }
 
@@ -501,11 +502,4 @@ func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
 		return s.whyNoHostCan(n) == st.GetMessage()
 	}
 	return false
-}
-
-// retryPending schedules a new pass over all waiting VMs and drains, after a change that may let a
-// VM fit.
-func (tx *tx) retryPending() {
-	tx.meta.PlaceMore, tx.meta.PlaceAfter = true, nil
-	tx.retryDrains()
 }

@@ -140,16 +140,17 @@ func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 	s.changeFacts("bee", fields{"Capacity.MemoryMib": 200})
 	s.changeFacts("cat", fields{"Capacity.MemoryMib": 300})
 	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRunAbridged.With(clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
-	s.changeFacts("dog", nil)
+	s.apply(&logv1.PlaceOp{Replan: true})
 	s.wantVM("web", fields{"Revision": s.index - 1})
 	s.request(&logv1.CordonOp{Name: "ant", Cordoned: true})
 	large := s.fork()
 	large.changeFacts("ant", fields{"Capacity.MemoryMib": 9000})
+	large.replan()
 	large.wantVM("web", fields{"Status.Reason": "NoHostFits"})
 	s.accept(nodeOp("new", false, true)) // a host without facts may fit
-	s.changeFacts("dog", nil)
+	s.replan()
 	s.wantStatus("web", vmPending, "NoHostFits", text.NoSuitableHost.With("web"))
-	s.changeFacts("dog", nil)
+	s.apply(&logv1.PlaceOp{Replan: true})
 	s.wantVM("web", fields{"Revision": s.index - 1})
 }
 

@@ -20,7 +20,6 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	if op.Facts != nil {
 		tx.recordDiskHang(n, op.Facts)
 		n.Host.Facts = op.Facts
-		tx.retryPending()
 	}
 	if op.Network != nil {
 		tx.recordHostNetwork(n, op.Network)
@@ -31,7 +30,6 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	if n.Host.Shutdown = member.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index); n.Host.Shutdown != old.Host.Shutdown {
 		kind, message := member.ShutdownEvent(n.Host.Shutdown)
 		tx.addEvent(kind, "", n.Name, message)
-		tx.retryPending()
 		if isUnresponsive(n) { // Shown then depends on the shutdown
 			n.Host.HeardRevision = tx.index
 		}
@@ -43,9 +41,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		n.Host.Sequence = o.Sequence
 		tx.observeVM(n, o)
 	}
-	if tx.putRecord(nodeKey(n.Id), n); n.Drain != nil || n.Host.Shutdown != nil {
-		tx.retryDrains() // a running VM can migrate live, a built one may need less, and a stopped one can leave
-	}
+	tx.putRecord(nodeKey(n.Id), n)
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil
 }
@@ -109,7 +105,6 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		o.Phase == logv1.Phase_PHASE_STOPPED {
 		dropOldHolds(vm) // the next start uses the newest spec
 		record.Deallocate(vm, n)
-		tx.retryPending()
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
@@ -137,7 +132,6 @@ func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
 	vm.FinishedRun, vm.AssignmentRevision, n.Host.Revision = vm.RunGeneration, tx.index, tx.index
-	tx.retryDrains()
 }
 
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
@@ -147,7 +141,6 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 	tx.resizePlacement(vm, nil)
 	record.Reserve(n, vm.Placement)
 	dropOldHolds(vm)
-	tx.retryPending()
 }
 
 // deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store

@@ -193,7 +193,6 @@ func (tx *tx) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
 	case *logv1.VM:
 		return vmResponse(r)
 	case *logv1.Node:
-		tx.retryPending() // a VM may have waited for the label
 		return nodeResponse(r)
 	case *logv1.ClusterVolume:
 		return volumeResponse(r)

@@ -86,7 +86,6 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	n.Host.Unsearched = false
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.endSearch()
-	tx.retryPending()
 	return nil
 }
 
@@ -152,7 +151,6 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 		return
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
-	tx.retryPending()
 }
 
 // foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
@@ -265,7 +263,7 @@ func (tx *tx) endSearch() {
 		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 	}
 	if len(list) > 0 {
-		tx.retryPending()
+		tx.retryPending() // these VMs come before new ones
 	}
 }
 

@@ -69,6 +69,7 @@ func TestVMFollowsItsNewestDisks(t *testing.T) {
 	s.suspect("cat", false)
 	s.wantVM("web", fields{"Status.Message": text.DisksSearched.With("cat")})
 	s.reportFound("cat", edited(files, fields{"Incarnation.Index": 900}))
+	s.replan()
 	wantFields(t, s.assigned("cat", "web"), fields{"Run": true, "Continues.Index": 900})
 }
 

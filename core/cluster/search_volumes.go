@@ -49,7 +49,6 @@ func (tx *tx) adoptOrphan(n *logv1.Node, r *logv1.VolumeReport) bool {
 	tx.bindVolume(v, n)
 	v.Copy, v.Status.Made = r.Copy, true
 	tx.putRecord(volumeKey(v.Name), v)
-	tx.retryPending()
 	return true
 }
 

@@ -27,6 +27,7 @@ func TestVolumeWithoutHostInBackupIsSearched(t *testing.T) {
 
 	s = base.fork() // no host has it
 	s.reportVolume("bee", "store", fields{"Arriving": true})
+	s.replan()
 	s.wantHost("web", "cat")
 
 	s = base.fork() // its host has joined after the backup
@@ -34,6 +35,7 @@ func TestVolumeWithoutHostInBackupIsSearched(t *testing.T) {
 	report.Volumes = &logv1.VolumeNews{Sequence: 1000, Orphans: []*logv1.VolumeReport{{Uid: s.Volume("store").Uid, SizeMib: 20}}}
 	s.apply(report)
 	wantFields(t, s.Volume("store"), fields{"Node": "cat", "Status.Made": true})
+	s.replan()
 	s.wantHost("web", "cat")
 }
 
@@ -92,16 +94,14 @@ func TestDiskThatGotCopiesAfterBackupIsMissing(t *testing.T) {
 	s.wantVM("web", fields{"Disks.0.Missing": ""})
 }
 
-// Seed 1345073: the search ended without an event, and the VM waited for an unrelated request.
-func TestEndOfVolumeSearchRetriesWaitingVMs(t *testing.T) {
+func TestDueRepairEndsVolumeSearch(t *testing.T) {
 	old := newScene(t, "ant", "bee")
 	old.request(volumeOp("store", 20, "ant"))
 	s := old.restored()
-	s.editNode("bee", fields{"Cordoned": true}) // a new copy would cause an event
+	s.editNode("bee", fields{"Cordoned": true})
 	s.reportVolume("bee", "store", fields{"Replication": &logv1.ReplicationReport{Label: &logv1.CopyLabel{Partial: true}, Key: make([]byte, 32)}})
 	s.reportVolume("ant", "store")
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": true})
 	s.apply(s.DueRepairs(s.meta.LoggedTime))
 	wantFields(t, s.Volume("store"), fields{"Replication.Searching": false})
-	wantEqual(t, s.meta.PlaceMore, true)
 }

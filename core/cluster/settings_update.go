@@ -31,10 +31,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		for n := range tx.Nodes {
 			tx.hosts.Update(n, n, tx.vcpuOvercommit())
 		}
-		tx.retryPending()
 	}
-	if next.DiskOvercommitMilli > old.DiskOvercommitMilli {
-		tx.retryPending()
+	if next.VcpuOvercommitMilli > old.VcpuOvercommitMilli || next.DiskOvercommitMilli > old.DiskOvercommitMilli {
+		tx.retryPending() // each host has more room, although its record is the same
 	}
 	if next.CatchUpMib != old.CatchUpMib {
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)

@@ -147,7 +147,7 @@ func (tx *tx) settleCluster(op *logv1.SettleOp) *logv1.Response {
 	tx.meta.OldLeaseMs, tx.meta.UncontainedHosts = 0, nil
 	tx.endSearch()
 	tx.addEvent("ClusterSettled", "", "", text.ClusterSettled.With(tx.earlierGeneration()))
-	tx.retryPending()
+	tx.retryPending() // the VMs of the backup come before new ones
 	return nil
 }
 

@@ -57,13 +57,15 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	}
 	tx.touchCopies(m)
 	old := getRecord[proto.Message](tx.State, key)
-	tx.touchDrains(old)
-	tx.touchDrains(m)
 	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, m)
 	if network.StampRow(old, m, tx.meta.GetApplied()); network.RowRevision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	tx.storeRecord(key, m)
+
+	tx.touchDrains(old)
+	tx.touchDrains(m)
+	tx.offerRoom(old, m)
 }
 
 func (tx *tx) storeRecord(key string, m proto.Message) {

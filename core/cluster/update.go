@@ -250,7 +250,6 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	tx.setTargetLease(vm, vm.Placement, n)
 	tx.choosePrebuildHosts(vm)
 	tx.putAssignment(vm, n)
-	tx.retryPending()
 	return vmResponse(vm)
 }
 

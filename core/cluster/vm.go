@@ -154,7 +154,6 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
-	tx.retryDrains()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	vm.KeepDisks = op.KeepDisks
 	if record.IsMigrating(vm) {
@@ -257,7 +256,6 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	switch {
 	case vm.Placement != nil:
 		tx.putAssignment(vm, tx.reaccount(vm))
-		tx.retryDrains()
 	case op.Run:
 		tx.placeVM(vm)
 	default:

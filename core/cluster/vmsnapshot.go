@@ -286,7 +286,6 @@ func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	tx.deleteRecord(snapshotKey(p.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
-	tx.retryPending()
 }
 
 // loseSnapshots deletes the snapshots of a removed node.
@@ -324,7 +323,6 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 			p = clone(p)
 			p.DiskMib = 0
 			tx.putRecord(snapshotKey(p.Name), p)
-			tx.retryPending()
 		}
 	}
 }
@@ -356,7 +354,6 @@ func (tx *tx) failSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	p.State, p.Message = logv1.SnapshotState_SNAPSHOT_STATE_FAILED, why
 	tx.putRecord(snapshotKey(p.Name), p)
 	tx.markKeepListChanged(node)
-	tx.retryDrains()
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
 }
 

@@ -249,7 +249,7 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
 		record.ReserveDisk(node, -int64(record.VolumeMiB(v)))
 	}
-	if tx.retryPending(); len(v.Copies) > 0 {
+	if len(v.Copies) > 0 {
 		v = clone(v)
 		v.NodeId, v.Node, v.Status.Message = 0, "", text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 		tx.putRecord(volumeKey(v.Name), v)
@@ -262,7 +262,6 @@ func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
 	tx.deleteRecord(volumeKey(v.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
 	tx.addEvent("VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
-	tx.retryPending()
 }
 
 // otherUser describes a VM other than uid that holds a volume, or returns "".
@@ -337,8 +336,6 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 			v = clone(v)
 			tx.bindVolume(v, node)
 			tx.putRecord(volumeKey(v.Name), v)
-			tx.retryPending() // other waiting VMs with this volume now need this host, but no space for it
-			tx.meta.PlaceAgain = true
 		}
 	}
 }
@@ -586,9 +583,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
 			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
 		}
-		if tx.putRecord(volumeKey(v.Name), v); v.Replication != nil && v.Status.Phase != old.Status.Phase {
-			tx.retryPending() // a VM can start beside a writer whose file has returned
-		}
+		tx.putRecord(volumeKey(v.Name), v)
 		hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
 		if hasGoneBack && v.Replication != nil {
 			writer, _ := tx.usersOf(v)

@@ -188,3 +188,20 @@ func ObstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit fu
 	}
 	return why
 }
+
+// MayOfferMore reports whether a node may suit a VM that its old record did not suit.
+func MayOfferMore(old, now *logv1.Node) bool {
+	if !IsSchedulable(now) {
+		return false
+	}
+	if !IsSchedulable(old) {
+		return true
+	}
+
+	was, is := old.Host.Allocated, now.Host.Allocated
+	hasMoreRoom := is.GetVcpus() < was.GetVcpus() || is.GetMemoryMib() < was.GetMemoryMib() || is.GetDiskMib() < was.GetDiskMib()
+	hasSameFeatures := logv1.Equal(old.Host.Facts, now.Host.Facts) &&
+		logv1.Equal(old.Host.Network, now.Host.Network) &&
+		logv1.Equal(old.Tags, now.Tags)
+	return hasMoreRoom || !hasSameFeatures
+}

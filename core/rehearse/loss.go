@@ -176,11 +176,28 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
 			continue
 		}
-		for now := op.WaitedNs; r.state.NeedsPlaceOp(); now += placeInterval {
-			r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
-			delays[r.state.Revision()] = now
+		r.placeWaiting(op.WaitedNs, delays)
+	}
+}
+
+// placeWaiting finishes the pass over the waiting VMs, and plans once more as the leader would. delays gets
+// the time of each entry, counted from now.
+func (r *Rehearsal) placeWaiting(now int64, delays map[uint64]int64) {
+	place := func(op *logv1.PlaceOp) {
+		r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: op}})
+		delays[r.state.Revision()] = now
+		now += placeInterval
+	}
+	finishPass := func() {
+		for r.state.NeedsPlaceOp() {
+			place(&logv1.PlaceOp{})
 		}
 	}
+
+	finishPass()
+	now += placeInterval
+	place(&logv1.PlaceOp{Replan: true})
+	finishPass()
 }
 
 // replacementDelay returns the time from a loss until other hosts reserve space for its copies, in nanoseconds.

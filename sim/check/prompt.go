@@ -1,11 +1,15 @@
 package check
 
 import (
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
@@ -17,49 +21,125 @@ import (
 // PlacedPromptly is the promise against missed wake-ups.
 const PlacedPromptly = "work does not wait for an unrelated event"
 
-// promptChecker finds VMs that wait although a host could take them. The checker judges single entries, so it also
-// works while faults overlap.
-type promptChecker struct{ checkedAt int64 }
+// promptChecker checks the bound in docs/architecture.md: if waiting work can proceed, the leader proposes
+// an entry within two seconds, and one more for each Limits.PerEntry waiting VMs.
+//
+// The checker counts the ticks of one leader, and requires no commit, so it also works while faults overlap.
+type promptChecker struct {
+	leader   *world.Daemon
+	proposed uint64 // the leader's count of proposals after its last step
+
+	checkedAt int64
+	overdue   overdueWork
+	ticks     int // for which overdue has been the same
+}
+
+// overdueWork is the first step that a new pass would take. The zero value means that there is none.
+type overdueWork struct {
+	step string
+	term uint64
+	// queue lists the waiting VMs if the leader needs several seconds for them. The bound holds while they stay the same.
+	queue string
+}
 
 func (ck *promptChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) {
-		if e.State.Revision() != w.Newest.Index {
-			return
-		}
-		checkPromptEvacuation(w.World, e.State)
-
-		isDue := w.Now-ck.checkedAt > int64(time.Second)
-		if isDue && checkPrompt(w.World, e.State) {
-			ck.checkedAt = w.Now
-			w.checks["prompt"]++
+		if e.State.Revision() == w.Newest.Index {
+			checkPromptEvacuation(w.World, e.State)
 		}
 	})
+	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input) })
 }
 
-// checkPrompt applies an unrelated request to a copy of the newest state s. The request must not place or move a VM.
-// checkPrompt reports whether any work was waiting.
-func checkPrompt(w *world.World, s *cluster.State) bool {
-	n, isDraining, node := &w.Newest, false, ""
-	for o := range s.Nodes {
-		isDraining, node = isDraining || o.Drain != nil && !o.Drain.Done, o.Name
+func (ck *promptChecker) onStep(w *env, d *world.Daemon, in core.Input) {
+	if term := d.Node.Leads(); term == 0 || term != w.Newest.Meta.GetAppliedTerm() {
+		return
 	}
-	if n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) == 0 && !isDraining {
-		return false
-	}
-	fork, index := s.Freeze(), n.Index
-	if op := s.DueRepairs(n.Meta.LoggedTime); op != nil { // the leader proposes them within a second
-		index++
-		fork.Apply(index, n.Meta.AppliedTerm, &logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
-		if fork.Meta().PlaceMore || fork.Meta().DrainMore || fork.DueRepairs(n.Meta.LoggedTime) != nil {
-			return false
+	_, isTick := in.(core.Tick)
+
+	if ck.overdue.step == "" {
+		if isTick && w.Now-ck.checkedAt > int64(time.Second) {
+			ck.check(w, d)
 		}
+		return
 	}
-	fork.Apply(index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: node}).Command)
-	fork.Events(index, func(e *logv1.Event) bool {
-		w.FailRun(PlacedPromptly, "index %d: only a change of a label leads to %s of %s on %s: %s", n.Index, e.Type, e.Vm, e.Node, text.Sentence(e.Message))
+
+	proposedBefore := ck.proposed
+	ck.proposed = d.Node.Status().Counts.Proposed
+	switch {
+	case !isTick: // other steps propose the commands of clients and hosts
+	case d != ck.leader, ck.proposed != proposedBefore:
+		ck.overdue = overdueWork{}
+	default:
+		ck.check(w, d)
+	}
+}
+
+// check fails the run if the same work has been overdue for too many ticks of a leader.
+func (ck *promptChecker) check(w *env, leader *world.Daemon) {
+	ck.checkedAt = w.Now
+	s := leader.Node.State()
+	pages := len(w.Newest.Waiting) / record.CurrentLimits().PerEntry
+
+	work := overdueWork{step: w.overdueStep(s), term: leader.Node.Leads()}
+	if pages > 0 {
+		work.queue = strings.Join(slices.Sorted(maps.Keys(w.Newest.Waiting)), " ")
+	}
+	if work.step == "" || work != ck.overdue {
+		*ck = promptChecker{leader: leader, proposed: leader.Node.Status().Counts.Proposed, checkedAt: w.Now, overdue: work}
+		return
+	}
+
+	ck.ticks++
+	seconds := 2 + pages
+	ticksPerSecond := int(time.Second/w.Config.Tick) + 1 // the leader acts at the first tick after a second
+	if ck.ticks > seconds*ticksPerSecond {
+		w.FailRun(PlacedPromptly, "index %d: %s has been possible for %d s, and the leader has not proposed it", s.Revision(), work.step, seconds)
+	}
+}
+
+// overdueStep describes the first event or status that a new pass would cause in the newest state s, or returns "".
+func (w *env) overdueStep(s *cluster.State) (step string) {
+	if s.Revision() != w.Newest.Index || s.NeedsPlaceOp() {
+		return ""
+	}
+	mayWait := len(w.Newest.Waiting) > 0 || len(s.FloatingAddresses()) > 0
+	for node := range s.Nodes {
+		mayWait = mayWait || node.Drain != nil || node.Host.GetShutdown() != nil
+	}
+	if !mayWait {
+		return ""
+	}
+
+	w.checks["prompt"]++
+	after := replanned(s.Freeze())
+	after.Events(s.Revision(), func(e *logv1.Event) bool {
+		step = fmt.Sprintf("%s of %s on %s", e.Type, e.Vm, e.Node)
 		return false
 	})
-	return true
+	if step != "" {
+		return step
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(w.Newest.Waiting)) {
+		if after.VM(name).GetRevision() > s.Revision() {
+			return "a new status of " + name
+		}
+	}
+	return ""
+}
+
+// replanned applies a whole pass over the waiting work to a private copy of a state, and returns that copy.
+func replanned(fork *cluster.State) *cluster.State {
+	place := func(op *logv1.PlaceOp) {
+		fork.Apply(fork.Revision()+1, fork.Meta().AppliedTerm, &logv1.Command{Op: &logv1.Command_Place{Place: op}})
+	}
+
+	place(&logv1.PlaceOp{Replan: true})
+	for fork.NeedsPlaceOp() {
+		place(&logv1.PlaceOp{})
+	}
+	return fork
 }
 
 // checkPromptEvacuation checks that no VM without data stays down on a host that shuts down, if another host has room.

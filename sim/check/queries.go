@@ -84,12 +84,21 @@ func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message
 	e, _ := v.Explain(vm.Name, limit)
 	waits := slices.Contains([]string{"NoHostFits", cluster.NoHostCan}, vm.Status.GetReason()) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
 	for _, verdict := range e.Verdicts {
-		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
+		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || (verdict.Fits && waits && !isPlacementDue(v)) {
 			w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
 				v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
 		}
 	}
 	return e
+}
+
+// isPlacementDue reports whether the leader's next pass will place a VM. promptChecker limits the time until then.
+func isPlacementDue(v *cluster.State) (isDue bool) {
+	replanned(v.Freeze()).Events(v.Revision(), func(e *logv1.Event) bool {
+		isDue = e.Type == "VMPlaced"
+		return !isDue
+	})
+	return isDue
 }
 
 // predictDrain checks and returns the dry run of a drain of some hosts.

@@ -42,6 +42,34 @@ func lendPort(s *sim.Story) {
 	lend(s, vm)
 }
 
+// Two VMs wait for ports, whose owners are deleted while their host is partitioned. No entry wakes the
+// waiting VMs, although their status must now show that a host may fit later.
+func deletePortOwners(s *sim.Story) {
+	host := s.Machines[1]
+	owners := []string{"a", "b"}
+	for i, name := range owners {
+		config := &blixardv1.MicrovmConfig{
+			Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: 256 * blixardv1.MiB, HasInterfaces: true,
+			Ports: []*blixardv1.PortForward{{HostPort: 8000 + uint32(i), GuestPort: 80}},
+		}
+		vm := sim.ImageVM()
+		vm.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra/0"}, Config: config}}
+		vm.Require = map[string]string{"name": host.Name}
+
+		s.MustDo(client.Create, name, vm)
+		s.AwaitRunning(name)
+		s.MustDo(client.Create, "after-"+name, vm)
+	}
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: 12 * time.Second})
+	for _, name := range owners {
+		s.MustDo(client.Delete, name, nil)
+		s.Wait(4 * time.Second)
+	}
+	s.Heal()
+	s.CheckEnd()
+}
+
 func lendVolume(s *sim.Story) {
 	s.CreateVolume()
 	lend(s, sim.VolumeVM())

@@ -27,7 +27,10 @@ var requestBugs = []Mutant{
 		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
 		Harder: func(c *sim.Config) { only(c, "Reboot") },
 	},
-	{Name: "RebootPlacesNothing", What: "waiting VMs don't notice that a host is back", Caught: []string{check.PlacedPromptly}, Harder: sim.Crashes},
+	{
+		Name: "ReplanIsLate", What: "the leader acts on waiting work only every ten seconds", Caught: []string{check.PlacedPromptly},
+		Story: deletePortOwners, Config: twoHosts,
+	},
 	{Name: "ProgressNotRecorded", What: "the reported progress of a move is dropped", Caught: []string{check.FollowsEntry}, Harder: sim.Migrations},
 	{Name: "AllowedPortPublished", What: "a VM publishes a port that a network may connect to", Caught: []string{check.AnswersTrials}},
 	{Name: "PublishedPortAllowed", What: "a network may connect to a port that a VM publishes", Caught: []string{check.AnswersTrials}},

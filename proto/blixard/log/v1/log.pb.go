@@ -5812,7 +5812,9 @@ func (*CollectOp) Descriptor() ([]byte, []int) {
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
 type PlaceOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Begin a new pass over all waiting work, because the leader has found some that can proceed.
+	Replan        bool `protobuf:"varint,1,opt,name=replan,proto3" json:"replan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5845,6 +5847,13 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *PlaceOp) GetReplan() bool {
+	if x != nil {
+		return x.Replan
+	}
+	return false
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -6532,8 +6541,6 @@ type Meta struct {
 	PlaceMore bool `protobuf:"varint,7,opt,name=place_more,json=placeMore,proto3" json:"place_more,omitempty"`
 	// The index key in the queue of pending VMs after which placement continues.
 	PlaceAfter []byte `protobuf:"bytes,10,opt,name=place_after,json=placeAfter,proto3" json:"place_after,omitempty"`
-	// Resources were freed during this pass, so another pass follows.
-	PlaceAgain bool `protobuf:"varint,15,opt,name=place_again,json=placeAgain,proto3" json:"place_again,omitempty"`
 	// The Raft configuration as of applied.
 	Voters   []uint64 `protobuf:"varint,8,rep,packed,name=voters,proto3" json:"voters,omitempty"`
 	Learners []uint64 `protobuf:"varint,9,rep,packed,name=learners,proto3" json:"learners,omitempty"`
@@ -6652,13 +6659,6 @@ func (x *Meta) GetPlaceAfter() []byte {
 		return x.PlaceAfter
 	}
 	return nil
-}
-
-func (x *Meta) GetPlaceAgain() bool {
-	if x != nil {
-		return x.PlaceAgain
-	}
-	return false
 }
 
 func (x *Meta) GetVoters() []uint64 {
@@ -7644,8 +7644,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"B\n" +
 	"\vSetKernelOp\x123\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelR\x06kernel\"\v\n" +
-	"\tCollectOp\"\t\n" +
-	"\aPlaceOp\"\xaa\x01\n" +
+	"\tCollectOp\"!\n" +
+	"\aPlaceOp\x12\x16\n" +
+	"\x06replan\x18\x01 \x01(\bR\x06replan\"\xaa\x01\n" +
 	"\x05Error\x12-\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x19.blixard.log.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
@@ -7695,7 +7696,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xc4\x06\n" +
+	"loggedTime\"\xa3\x06\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7711,9 +7712,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"place_more\x18\a \x01(\bR\tplaceMore\x12\x1f\n" +
 	"\vplace_after\x18\n" +
 	" \x01(\fR\n" +
-	"placeAfter\x12\x1f\n" +
-	"\vplace_again\x18\x0f \x01(\bR\n" +
-	"placeAgain\x12\x16\n" +
+	"placeAfter\x12\x16\n" +
 	"\x06voters\x18\b \x03(\x04R\x06voters\x12\x1a\n" +
 	"\blearners\x18\t \x03(\x04R\blearners\x12(\n" +
 	"\x04pins\x18\v \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12#\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17769) + uint(17769-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17760) + uint(17760-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -7480,6 +7480,9 @@ func (x *PlaceOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
+	if x.Replan {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -7489,12 +7492,18 @@ func (x *PlaceOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Replan {
+		i = wire.PutBool(b, i, x.Replan)
+		i = wire.PutVarint(b, i, 8)
+	}
 	return i
 }
 
 func (x *PlaceOp) ReadWire(r wire.Reader) {
 	for r.More() {
 		switch r.Varint() {
+		case 8:
+			x.Replan = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -7506,6 +7515,7 @@ func (x *PlaceOp) ShallowCopy() *PlaceOp {
 		return nil
 	}
 	return &PlaceOp{
+		Replan:        x.Replan,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -7521,7 +7531,8 @@ func (x *PlaceOp) EqualTo(y *PlaceOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return wire.EqualList(x.unknownFields, y.unknownFields)
+	return x.Replan == y.Replan &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
 func (x *Error) SizeWire() (n int) {
@@ -8444,9 +8455,6 @@ func (x *Meta) SizeWire() (n int) {
 	if x.EventFloor != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.EventFloor))
 	}
-	if x.PlaceAgain {
-		n += 1 + 1
-	}
 	if x.Restored != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Restored))
 	}
@@ -8537,10 +8545,6 @@ func (x *Meta) WriteWire(b []byte, i int) int {
 	if x.Restored != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Restored))
 		i = wire.PutVarint(b, i, 128)
-	}
-	if x.PlaceAgain {
-		i = wire.PutBool(b, i, x.PlaceAgain)
-		i = wire.PutVarint(b, i, 120)
 	}
 	if x.EventFloor != 0 {
 		i = wire.PutVarint(b, i, uint64(x.EventFloor))
@@ -8634,8 +8638,6 @@ func (x *Meta) ReadWire(r wire.Reader) {
 			x.PlaceMore = r.Varint() != 0
 		case 82:
 			x.PlaceAfter = r.Bytes()
-		case 120:
-			x.PlaceAgain = r.Varint() != 0
 		case 66:
 			for r := r.Nested(); r.More(); {
 				x.Voters = append(x.Voters, uint64(r.Varint()))
@@ -8697,7 +8699,6 @@ func (x *Meta) ShallowCopy() *Meta {
 		Pins:             x.Pins,
 		RemovedFloor:     x.RemovedFloor,
 		EventFloor:       x.EventFloor,
-		PlaceAgain:       x.PlaceAgain,
 		Restored:         x.Restored,
 		Unsettled:        x.Unsettled,
 		OldOff:           x.OldOff,
@@ -8772,7 +8773,6 @@ func (x *Meta) EqualTo(y *Meta) bool {
 		x.Pins.EqualTo(y.Pins) &&
 		x.RemovedFloor == y.RemovedFloor &&
 		x.EventFloor == y.EventFloor &&
-		x.PlaceAgain == y.PlaceAgain &&
 		x.Restored == y.Restored &&
 		x.Unsettled == y.Unsettled &&
 		x.OldOff == y.OldOff &&

@@ -42,7 +42,10 @@ var copyBugs = []Mutant{
 		Name: "CachedCheckTrusted", What: "a chunk that was equal in a copy's cache is not compared again", Caught: losesWrites,
 		Story: failSyncs, Config: twoHosts,
 	},
-	{Name: "MirrorsLogIgnored", What: "only the regions in the writer's log are reconciled after a crash", Caught: losesWrites, Harder: brokenStreams},
+	{
+		Name: "MirrorsLogIgnored", What: "only the regions in the writer's log are reconciled after a crash", Caught: losesWrites,
+		Story: failOverAtFirstWrite, Config: twoHosts,
+	},
 	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "OldStreamKept", What: "a copy accepts the rest of a stream that a new one has replaced", Caught: losesWrites, Harder: brokenStreams},

@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
 )
@@ -83,6 +84,27 @@ func crashAtFirstWrite(s *sim.Story) {
 
 		s.MustDo(client.Restart, "a", nil)
 		s.Wait(5 * time.Second)
+	}
+	c.finish()
+}
+
+// The writer's host is cut off after the first write of a session, and returns as a mirror. The new writer has an
+// empty activity log, so only the mirror's log has the region in which they differ.
+func failOverAtFirstWrite(s *sim.Story) {
+	c := startCopiedVM(s)
+	for range 10 {
+		c.awaitSet(true)
+		s.MustDo(client.Stop, "a", nil)
+		s.Wait(10 * time.Second)
+
+		s.MustDo(client.Start, "a", nil)
+		s.Until("a write", time.Minute, func() bool { return c.fileOn(c.writer).Content() != c.fileOn(c.mirror).Content() })
+		s.Inject(fault.Isolate{Node: c.writer.Number(), For: time.Hour})
+		s.Until("the failover", time.Minute, func() bool { return c.volume().NodeId == c.mirror.ID })
+
+		s.Heal()
+		c.writer, c.mirror = c.mirror, c.writer
+		s.Wait(20 * time.Second)
 	}
 	c.finish()
 }

@@ -34,7 +34,7 @@ func TestResizeWithoutBalloonNeedsRestart(t *testing.T) {
 	if out := c.Must("vm", "explain", "web"); strings.Contains(out, "next start") {
 		t.Errorf("explain: %s", out)
 	}
-	c.Fails(failure.ExitConflict, []string{"can't run the new spec", "memory"}, "vm", "resize", "web", "--memory", "8192g")
+	c.Fails(failure.ExitConflict, []string{"can't run the new spec", "memory"}, "vm", "resize", "web", "--memory", "4096g")
 	c.Fails(failure.ExitUsage, []string{"--memory"}, "vm", "resize", "web")
 	c.Fails(failure.ExitNotFound, []string{"none"}, "vm", "resize", "none", "--cpus", "1")
 }
